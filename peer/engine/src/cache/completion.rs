@@ -236,7 +236,6 @@ impl Completer {
         layer.is_uncompressed()
             && !(layer.has_spans() || layer.is_writing())
             && layer.missing_chunks() > 0
-            && !self.downloader.is_rate_limited(layer)
             && self.store.budget().could_keep(layer.device_bytes())
     }
 

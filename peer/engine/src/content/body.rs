@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, OriginError, RangedBlob};
+use d7y_origin::{BlobStream, OriginError};
 use d7y_peer_core::policy::is_origin_the_limit;
 use d7y_types::TaskId;
 use futures_util::StreamExt;
@@ -23,8 +23,7 @@ use crate::progress::meter::Meter;
 const READ_AHEAD: usize = 16;
 
 pub enum Stream {
-    Blob(Box<BlobStream>),
-    /// A blob or file that may come over several connections.
+    /// A blob or file from its origin, over one connection or several.
     Ranges(BoxStream<'static, Result<Bytes, OriginError>>),
     /// A blob that a node supplies, or may come to supply. It is counted and paid for where it is received.
     Supplied(BoxStream<'static, Result<Bytes, OriginError>>),
@@ -35,14 +34,14 @@ pub enum Stream {
 
 impl From<BlobStream> for Stream {
     fn from(blob: BlobStream) -> Self {
-        Self::Blob(Box::new(blob))
+        Self::Ranges(parts_of(blob))
     }
 }
 
-impl From<RangedBlob> for Stream {
-    fn from(blob: RangedBlob) -> Self {
-        Self::Ranges(blob.into_stream())
-    }
+pub(super) fn parts_of(blob: BlobStream) -> BoxStream<'static, Result<Bytes, OriginError>> {
+    // Boxed, because the state is moved for each part.
+    let next = async |mut blob: Box<BlobStream>| Some((blob.next().await?, blob));
+    futures_util::stream::unfold(Box::new(blob), next).boxed()
 }
 
 /// Without a part and without another sign of life whoever passes a blob on is left.
@@ -139,7 +138,6 @@ impl Stream {
 
     async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         match self {
-            Self::Blob(blob) => blob.next().await,
             Self::Ranges(parts) | Self::Supplied(parts) => parts.next().await,
             Self::Peers(parts) | Self::Local(parts) => parts.next().await,
         }

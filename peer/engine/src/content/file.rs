@@ -217,7 +217,7 @@ impl OriginReads {
                 let origin = self.origin.for_access(access).map_err(|error| failure::of_origin(&error))?;
                 RangedBlob::open(&origin, &blob, from, ranges.connections.or(self.layer_connections))
                     .await
-                    .map(Stream::from)
+                    .map(|blob| Stream::Ranges(blob.into_stream()))
             }
             None if Snapshot::is_document(file) => {
                 Box::pin(self.origin.read_snapshot(file, access, from)).await.map(Stream::Ranges)
@@ -303,9 +303,7 @@ impl OriginReads {
         let padding = (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as u32;
         let index =
             LayerIndex { padding, ..LayerIndex::new(staging.reference().task(), digest, chunks, Vec::new()) };
-        let sealed = self.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
-        let ready = self.store.commit(&staging, &index, &sealed);
-        ready.map(Some).map_err(|error| OpenFailure::internal(&error))
+        self.sign_and_commit(&staging, &index).map(Some)
     }
 }
 

@@ -132,11 +132,7 @@ impl OriginReads {
             if reports.meter.lacks_ranges.load(Ordering::Relaxed) && is_the_limit.load(Ordering::Relaxed) {
                 reports.note_one_connection();
             }
-            let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
-            this.store
-                .commit(&staging, &index, &sealed)
-                .map(Ok)
-                .map_err(|error| OpenFailure::internal(&error))
+            this.sign_and_commit(&staging, &index).map(Ok)
         })
         .await
     }
@@ -275,16 +271,12 @@ impl OriginReads {
         blob.map_err(|error| failure::of_origin(&error))
     }
 
-    pub(super) fn options(&self) -> BuildOptions {
-        BuildOptions { zstd_level: Some(self.zstd_level), ..BuildOptions::default() }
-    }
-
     fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> (BuildOptions, Reserved) {
-        let (options, memory) = (self.options(), self.origin.memory());
+        let (options, memory) = (BuildOptions::default(), self.origin.memory());
         let more =
             (layer.size / BYTES_PER_WORKER).min((memory.free_bytes() / WORKER_BYTES).saturating_sub(2));
         let (workers, zstd_level) =
-            (options.workers.min(2 + more as usize), options.zstd_level.filter(|_| !is_uncompressed));
+            (options.workers.min(2 + more as usize), (!is_uncompressed).then_some(self.zstd_level));
         let checkpoint_every =
             (layer.size / CHECKPOINTS).clamp(LEAST_CHECKPOINT_BYTES, options.checkpoint_every);
         (

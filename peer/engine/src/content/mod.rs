@@ -147,6 +147,12 @@ impl OriginReads {
         }
     }
 
+    /// Signs an index that this peer has built, and stores it with the staged pieces. Blocks.
+    fn sign_and_commit(&self, staging: &Staging, index: &LayerIndex) -> Result<Arc<Layer>, OpenFailure> {
+        let sealed = self.trust.seal(index).map_err(|error| OpenFailure::internal(&error))?;
+        self.store.commit(staging, index, &sealed).map_err(|error| OpenFailure::internal(&error))
+    }
+
     /// Tells the nodes that a blob is coming while it waits behind others of its repository, here or at the registry. Otherwise their
     /// containerd would give up on d7y, and add its own requests to those that the registry is serving.
     pub async fn report_queueing(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {

@@ -83,7 +83,7 @@ impl Ranges {
             if !layer.format.has_toc() {
                 return self.origin.probe(layer).await.map_err(|error| failure::of_origin(&error));
             }
-            let index = self.read_metadata(layer, BuildOptions::default()).await?;
+            let index = self.read_metadata(layer).await?;
             index.map(drop).map_err(|error| failure::of_build(&error))
         };
         self.with_metadata.cell(id_of(&layer.into())).get_or_try_init(check).await.copied()
@@ -93,10 +93,9 @@ impl Ranges {
     pub(super) async fn read_metadata(
         &self,
         layer: &LayerRef,
-        options: BuildOptions,
     ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
         if let Format::Soci { index } = layer.format {
-            return self.read_ztoc(layer, index, options).await;
+            return self.read_ztoc(layer, index).await;
         }
         let ((ask, mut asked), spec) = (mpsc::channel(1), layer.clone());
         let mut read = move |blob, range| {
@@ -104,7 +103,8 @@ impl Ranges {
             let _ = ask.blocking_send((blob, range, reply));
             answer.blocking_recv().map_err(io::Error::other)
         };
-        let parser = tokio::task::spawn_blocking(move || read_index(&spec, &mut read, &options));
+        let parser =
+            tokio::task::spawn_blocking(move || read_index(&spec, &mut read, &BuildOptions::default()));
         while let Some((blob, range, reply)) = asked.recv().await {
             match self.read(layer, blob, range).await {
                 Ok(bytes) => drop(reply.send(bytes)),
@@ -121,7 +121,6 @@ impl Ranges {
         &self,
         layer: &LayerRef,
         index: Sha256Digest,
-        options: BuildOptions,
     ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
         let ztoc = match self.origin.ztoc(layer, index).await.map_err(|error| failure::of_origin(&error))? {
             Ok(ztoc) => ztoc,
@@ -129,7 +128,8 @@ impl Ranges {
         };
         self.count(layer, &ztoc).await;
         let spec = layer.clone();
-        let parser = tokio::task::spawn_blocking(move || index_of_ztoc(&spec, &ztoc, &options));
+        let parser =
+            tokio::task::spawn_blocking(move || index_of_ztoc(&spec, &ztoc, &BuildOptions::default()));
         parser.await.map_err(|panic| OpenFailure::internal(&panic))
     }
 }

@@ -22,7 +22,7 @@ impl OriginReads {
     ) -> Result<Arc<Layer>, OpenFailure> {
         let mut reply = 1;
         let index = loop {
-            match self.ranges.read_metadata(layer, self.options()).await? {
+            match self.ranges.read_metadata(layer).await? {
                 Ok(index) => break index,
                 Err(error) if layer.format.has_toc() => {
                     let (format, why) = (layer.format, error.clause());
@@ -39,10 +39,7 @@ impl OriginReads {
         };
         let _ = self.ranges.with_metadata.cell(id_of(&layer.into())).set(());
         let (this, staging) = (self.clone(), stage(&self.store, &layer.into()).await?);
-        let commit = move || {
-            let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
-            this.store.commit(&staging, &index, &sealed).map_err(|error| OpenFailure::internal(&error))
-        };
+        let commit = move || this.sign_and_commit(&staging, &index);
         tokio::task::spawn_blocking(commit).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
     }
 }

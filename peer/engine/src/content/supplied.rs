@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, Contact, Origin, OriginError, RangedBlob};
+use d7y_origin::{Contact, Origin, OriginError, RangedBlob};
 use d7y_peer_core::policy::RESTART_TAKES;
 use d7y_peer_core::policy::supplying::{MAX_ATTEMPTS, RECONNECT_TIME, SLOW_FAILURE};
 use d7y_transfer::{Supplied, Supply, SupplyRequest};
@@ -18,7 +18,7 @@ use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::timeout;
 
 use super::OriginReads;
-use super::body::Stream;
+use super::body::{Stream, parts_of};
 use super::names::Asker;
 use super::suppliers::{Node, Obstacle};
 use crate::failure::{self, chain};
@@ -272,9 +272,7 @@ impl OriginReads {
                 range.end() >= layer.size && (range.offset == 0 || range.length > MAX_PART_BYTES);
             let parts = match is_download {
                 true if skips_mirrors && range.offset == 0 => {
-                    let blob = this.origin.open_blob_at_registry(&layer).await?;
-                    stream::unfold(blob, async |mut blob: BlobStream| Some((blob.next().await?, blob)))
-                        .boxed()
+                    parts_of(this.origin.open_blob_at_registry(&layer).await?)
                 }
                 true => RangedBlob::open(&this.origin, &layer, range.offset, this.layer_connections)
                     .await?

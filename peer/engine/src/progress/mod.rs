@@ -81,7 +81,7 @@ impl Progress {
         u64::from(self.staged_chunks) + self.supplies
     }
 
-    /// The bytes of the staged chunks as they are stored. Chunks are staged in the order of the pack.
+    /// The bytes of the staged chunks, without those of zeros. It is 0 while a parent builds a layer, because no chunk comes before the index.
     pub fn staged_bytes(&self) -> u64 {
         let last = self.staging.as_ref().and_then(|staging| staging.last());
         last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))

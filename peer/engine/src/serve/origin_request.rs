@@ -6,9 +6,9 @@ use d7y_store::Layer;
 use d7y_transfer::{Feeder, Opening};
 use tokio::sync::watch;
 
-use crate::failure::{failed, stopping, unavailable};
+use crate::failure::{failed, unavailable};
 use crate::fetch::downloader::Downloader;
-use crate::progress::{Outcome, Progress};
+use crate::progress::{self, Outcome, Progress};
 
 /// Another peer's request that this one reads the origin again.
 #[derive(Clone)]
@@ -34,25 +34,23 @@ impl OriginRequest {
         mut progress: watch::Receiver<Progress>,
         send: &Feeder,
     ) -> Opening {
-        let mut told = false;
-        loop {
-            let now = progress.borrow_and_update().clone();
-            match now.outcome {
-                Some(Outcome::Ready(ready)) => return self.answer(downloader, ready).await,
-                Some(Outcome::Failed(failure)) => return failed(failure),
-                None => {}
-            }
-            if !told && now.signs > 0 {
-                told = true;
+        let ended = async {
+            let has_news = |now: &Progress| now.signs > 0 || now.outcome.is_some();
+            let is_working = progress.wait_for(has_news).await.is_ok_and(|now| now.outcome.is_none());
+            if is_working {
                 // The task is seen to whether or not the asker is still there.
                 let _ = send.send(Opening::Working).await;
             }
-            tokio::select! {
-                changed = progress.changed() => if changed.is_err() {
-                    return stopping();
-                },
-                () = send.closed() => return unavailable("the requesting peer disconnected"),
-            }
+            progress::outcome(progress).await
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = ended => outcome,
+            () = send.closed() => return unavailable("the requesting peer disconnected"),
+        };
+        match outcome {
+            Outcome::Ready(ready) => self.answer(downloader, ready).await,
+            Outcome::Failed(failure) => failed(failure),
         }
     }
 }
