@@ -129,10 +129,8 @@ async fn listed_seed_reads_the_origin_for_nodes_without_the_key() {
         peers.push(peer.await);
     }
     wait_for_agreement(&peers).await;
-    until("the seed has reached all schedulers", async || {
-        peers[0].status().await.schedulers.unwrap().connected >= 3
-    })
-    .await;
+    until("the seed has reached all schedulers", async || peers[0].status().await.schedulers.connected >= 3)
+        .await;
     let reference = layer.push(&registry);
     join_all(peers[1..].iter().map(|node| node.assert_reads(&reference, &layer))).await;
     assert_eq!(each(&peers[1..], FROM_ORIGIN).await, [0.0, 0.0]);

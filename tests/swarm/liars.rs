@@ -46,9 +46,20 @@ impl Session {
         let rest = beating.map(|said| said.unwrap_or_else(|_| Message::Heartbeat(Default::default())));
         let all = tokio_stream::once(Message::Announce(announce)).chain(rest);
         let all = all.map(|message| PeerMessage { message: Some(message) });
-        let mut heard = SchedulerClient::new(channel).session(all).await?.into_inner();
-        heard.message().await?;
-        Ok(Self { say, heard })
+        let heard = SchedulerClient::new(channel).session(all).await?.into_inner();
+        let mut session = Self { say, heard };
+        session.hear().await?;
+        Ok(session)
+    }
+
+    /// Skips the scheduler's state, which matters only to a peer that divides its tasks.
+    async fn hear(&mut self) -> Result<Option<scheduler_message::Message>, Status> {
+        loop {
+            let heard = self.heard.message().await?.and_then(|heard| heard.message);
+            if !matches!(heard, Some(scheduler_message::Message::State(_))) {
+                return Ok(heard);
+            }
+        }
     }
 
     /// As a member that may be a seed, and says that it listens at `address`.
@@ -64,7 +75,7 @@ impl Session {
         let (task, state) = (task.0.to_vec(), wire::inventory::State::Complete.into());
         self.say.send(Message::Inventory(wire::Inventory { task: task.clone(), state })).await.unwrap();
         self.say.send(Message::GetTrace(wire::GetTrace { image: task })).await.unwrap();
-        let answer = self.heard.message().await.unwrap().unwrap().message;
+        let answer = self.hear().await.unwrap();
         assert!(matches!(answer, Some(scheduler_message::Message::Trace(_))), "{answer:?}");
     }
 }

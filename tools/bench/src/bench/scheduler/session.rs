@@ -92,8 +92,14 @@ impl Session {
     /// Connects, announces the peer and waits for the welcome.
     pub async fn connect(identity: Arc<Identity>, scheduler: SocketAddr, number: u32) -> Result<Self> {
         let (outbound, mut inbound) = open::<Answer>(identity, scheduler, number).await?;
-        let Some(welcome) = inbound.message().await?.and_then(|first| first.welcome) else {
-            bail!("the scheduler did not welcome session {number}");
+        // The scheduler's state comes first.
+        let welcome = loop {
+            let Some(answer) = inbound.message().await? else {
+                bail!("the scheduler did not welcome session {number}");
+            };
+            if let Some(welcome) = answer.welcome {
+                break welcome;
+            }
         };
         let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_interval_ms));
         let (unanswered, outcome) = Default::default();
