@@ -235,3 +235,15 @@ async fn a_seed_reads_no_spans_with_its_login_where_the_metadata_is_not() {
     let read = node.client.ensure_range(image.bootstrap.task(), range, Duration::from_secs(2)).await;
     assert!(read.is_err() && node.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await == 0.0);
 }
+
+/// Its containers would otherwise start, and fail at each read.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nydus_image_at_a_registry_without_ranges_is_refused() {
+    let Some(builder) = Builder::find() else { return };
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::impatient());
+    let image = builder.usual(&registry);
+    registry.always(Turn::IgnoreRange(usize::MAX));
+    let node = cluster.start_lazy("node", &[]).await;
+    let error = node.client.open_layer(&image.bootstrap, SOON).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("Range requests"), "{error}");
+}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use d7y_image::{BuildError, BuildOptions, LayerIndex, index_of_ztoc, read_index};
 use d7y_origin::{BlobPart, Origin, OriginError, ProtocolFault};
 use d7y_types::{ByteRange, Content, FailureCode, Format, LayerRef, Sha256Digest};
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::content::answers::{Answers, id_of};
@@ -106,7 +107,11 @@ impl Ranges {
         let parser =
             tokio::task::spawn_blocking(move || read_index(&spec, &mut read, &BuildOptions::default()));
         while let Some((blob, range, reply)) = asked.recv().await {
-            match self.read(layer, blob, range).await {
+            // A bootstrap is read whole, which any registry allows. Its image would then start, and fail at each read.
+            let probe = (layer.format == Format::NydusBootstrap && range == ByteRange::new(0, layer.size))
+                .then(|| self.read(layer, blob, ByteRange::new(layer.size / 2, 1)));
+            let (read, probed) = tokio::join!(self.read(layer, blob, range), OptionFuture::from(probe));
+            match read.and_then(|bytes| probed.transpose().map(|_| bytes)) {
                 Ok(bytes) => drop(reply.send(bytes)),
                 Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
                     return Ok(Err(BuildError::Metadata("its registry does not support Range requests")));
