@@ -280,3 +280,22 @@ proptest! {
         }
     }
 }
+
+/// Older builders write 0 for a listed path that the image lacks.
+#[test]
+fn a_prefetch_table_may_name_hard_links_symlinks_and_nothing() {
+    let (long_and_hard, symlink) = (133, 145);
+    let with_table = |inodes: &[u32]| {
+        let table = Vec::from_iter(inodes.iter().flat_map(|inode| inode.to_le_bytes()));
+        let place = [&(BOOTSTRAP.len() as u64).to_le_bytes()[..], &(table.len() as u32).to_le_bytes()];
+        of_rafs(&[patched(BOOTSTRAP, 1152 + 40, &place.concat()), table].concat()).unwrap()
+    };
+    assert!(with_table(&[0, symlink, u32::MAX]).spans.prefetch.is_empty());
+    let index = with_table(&[0, long_and_hard, long_and_hard]);
+    let tree = layer_tree(&index).unwrap();
+    let file = tree.node(tree.lookup(b"hard").unwrap());
+    let d7y_image::NodeKind::Regular { device_offset, size } = file.kind else { panic!("{file:?}") };
+    let chunks = index.chunks_in(ByteRange::new(device_offset, size));
+    assert_eq!(index.spans.prefetch, Vec::from_iter(chunks.map(|number| number as u32)));
+    assert_is_the_tar(&unpacked(&index, &[BLOB]).unwrap());
+}

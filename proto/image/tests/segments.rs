@@ -133,3 +133,20 @@ fn a_malformed_table_gives_no_wrong_chunk_and_no_panic() {
         }
     }
 }
+
+#[test]
+fn header_fields_of_gzip_members_shift_no_segment() {
+    let member = |bytes: &[u8]| {
+        let fields = flate2::GzBuilder::new().extra([1; 3000]).filename("layer.tar").comment("a comment");
+        let mut gzip = fields.write(Vec::new(), flate2::Compression::new(2));
+        gzip.write_all(bytes).unwrap();
+        gzip.finish().unwrap()
+    };
+    let archive = archive(1);
+    for (member_bytes, workers) in [(archive.len(), 1), (700_000, 4)] {
+        let blob = Vec::from_iter(archive.chunks(member_bytes).flat_map(member));
+        let sealed = published(&blob, &archive, Compression::Gzip, workers).unwrap();
+        let (ranges, right) = decode(&sealed, &blob);
+        assert!(ranges.len() >= 4 && right == chunks_with_data(&sealed), "{member_bytes}: {ranges:?}");
+    }
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 use d7y_chassis::OnEnd;
 use d7y_proto::local::RecordTrace;
 use d7y_types::LayerRef;
+use tokio::time::Instant;
 
 use super::Prefetcher;
 use crate::keys::{is_container, without_docker_init};
@@ -16,6 +17,8 @@ use crate::meta::{RemoteLayer, Snapshot, visible};
 /// A start that touches nothing new for this long is handed to the peer, so that the next node need not wait for the
 /// window's end.
 const TRACE_QUIET: Duration = Duration::from_secs(1);
+/// A start that never pauses is handed over at this interval. `d7y image index --trace` relies on it.
+const TRACE_EVERY: Duration = Duration::from_secs(4);
 /// How long handing a trace to the peer may take.
 const TRACE_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -68,16 +71,21 @@ impl Prefetcher {
         }
     }
 
-    /// Hands the recording over at each pause, until the container is gone or the window ends. A server that loads its weights reads
-    /// more of its image afterwards. Returns the number of chunks that the peer has been told of.
+    /// Hands the recording over as it grows, until the container is gone or the window ends. A server that loads its weights reads
+    /// more of its image after a pause. Returns the number of chunks that the peer has been told of.
     async fn watch_start(&self, key: &str, top: &RemoteLayer) -> u64 {
-        let end = tokio::time::Instant::now() + self.trace_window;
+        let (end, mut due) = (Instant::now() + self.trace_window, Instant::now() + TRACE_EVERY);
         let (mut before, mut handed_over) = (0, 0);
-        while tokio::time::Instant::now() < end && self.store.get(key).is_ok() {
+        while Instant::now() < end && self.store.get(key).is_ok() {
             tokio::time::sleep(TRACE_QUIET).await;
             let touched = self.recorder.touched(top.manifest);
-            let has_paused = std::mem::replace(&mut before, touched) == touched && touched > handed_over;
-            if let Some(trace) = has_paused.then(|| self.recorder.so_far(top.manifest)).flatten() {
+            let has_paused = std::mem::replace(&mut before, touched) == touched;
+            if !has_paused && Instant::now() < due {
+                continue;
+            }
+            due = Instant::now() + TRACE_EVERY;
+            if let Some(trace) = (touched > handed_over).then(|| self.recorder.so_far(top.manifest)).flatten()
+            {
                 self.hand_over(trace, top).await;
                 handed_over = touched;
             }

@@ -14,6 +14,7 @@ use d7y_rig::convert::d7y_image;
 use d7y_rig::counter::Answer;
 use d7y_rig::image::{Content, Image, assemble, busybox};
 use d7y_rig::lab::Lab;
+use http::{Method, StatusCode};
 
 use super::complete::not_found;
 use super::formats::copy_image;
@@ -170,6 +171,71 @@ fn a_large_zstd_layer_gets_a_copy_and_survives_its_deletion() -> Result<()> {
             _ => Answer::Pass,
         })));
         ensure!(is_right(11)?);
+        Ok(())
+    })
+}
+
+#[test]
+fn an_image_that_is_copied_without_its_indexes_is_read_whole_and_can_be_indexed_again() -> Result<()> {
+    in_lab(|lab| {
+        let (image, mut cluster) = (image(lab, "echo up", "gzip")?, Cluster::start(lab, UNLIMITED)?);
+        let built = push(&cluster, &image)?;
+        run(&mut index(lab, &built, "index.key")?)?;
+        let promoted = cluster.registry.offer(&image, "production")?;
+        let node = lazy_node(lab, &mut cluster)?;
+        cluster.registry.counter.set_rule(None);
+        let (started, _) = start(&node, &promoted, "first")?;
+        ensure!(fs::read(started.rootfs.join(Files::name(33)))? == FILES.content(33));
+        ensure!(opened(&cluster, "published")? == 0);
+        let said = output(&mut index(lab, &promoted, "index.key")?)?;
+        ensure!(said.matches("pushed").count() == 2, "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn immutable_tags_keep_their_indexes_and_fail_no_pipeline() -> Result<()> {
+    in_lab(|lab| {
+        let (image, cluster) = (image(lab, "echo up", "gzip")?, Cluster::start(lab, UNLIMITED)?);
+        let (wanted, runner) = (push(&cluster, &image)?, node(&cluster, lab, "runner", &[], &[])?);
+        let immutable = || {
+            cluster.registry.counter.set_rule(Some(Arc::new(|asked| {
+                let is_index = asked.method == Method::PUT && asked.path.contains("/manifests/d7y-");
+                if is_index { Answer::Refuse(StatusCode::BAD_REQUEST, Vec::new()) } else { Answer::Pass }
+            })));
+        };
+        immutable();
+        ensure!(run(&mut index(lab, &wanted, "index.key")?).is_err(), "a first index was refused");
+        cluster.registry.counter.set_rule(None);
+        // As an earlier release with the same layers has done.
+        run(&mut index(lab, &wanted, "index.key")?)?;
+        immutable();
+        start(&runner, &wanted, "test")?.0.end();
+        let mut d7y = index(lab, &wanted, "index.key")?;
+        d7y.arg("--trace").env("D7Y_PEER__LOCAL__SOCKET", runner.peer.socket());
+        wait_until("the earlier index is kept", || {
+            Ok(output(&mut d7y).is_ok_and(|said| said.contains("keeps its earlier index")))
+        })?;
+        run(&mut d7y_image(lab, "check", &wanted.reference)?)
+    })
+}
+
+/// It reads a new file every 0.3 s, so its recording has no pause.
+#[test]
+fn a_container_that_keeps_reading_has_its_whole_trace_published() -> Result<()> {
+    in_lab(|lab| {
+        let script = "echo up; for f in /data/*; do cat $f >/dev/null; sleep 0.3; done; : >/done";
+        let (image, cluster) = (image(lab, script, "gzip")?, Cluster::start(lab, UNLIMITED)?);
+        let (wanted, runner) = (push(&cluster, &image)?, node(&cluster, lab, "runner", &[], &[])?);
+        let (started, _) = start(&runner, &wanted, "busy")?;
+        let traces = || fs::read_dir(runner.peer.store().join("traces")).map_or(0, Iterator::count);
+        wait_until("the peer has a trace", || Ok(traces() > 0))?;
+        ensure!(!started.rootfs.join("done").exists(), "the peer got no trace during the reads");
+        let mut d7y = index(lab, &wanted, "index.key")?;
+        run(d7y.arg("--trace").env("D7Y_PEER__LOCAL__SOCKET", runner.peer.socket()))?;
+        let (repository, tag) = (&wanted.reference.repository, image.layers[1].0.replace("sha256:", "d7y-"));
+        let packs = pack_blobs(&format!("docker://{}/{repository}:{tag}", cluster.registry.uncounted()))?;
+        ensure!(packs.len() == 3, "40 MiB were read, and the start pack has {} parts", packs.len());
         Ok(())
     })
 }

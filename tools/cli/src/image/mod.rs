@@ -144,6 +144,9 @@ fn index(named: &Named, key: &Path, existing: Existing, adds_trace: bool) -> Res
         (trace.transpose()?, Publication { registry: &registry, signer: &signer, existing });
     let publish = |layer: &_| publication.publish(layer, trace.as_ref().map(|trace| trace.of_layer(layer)));
     let code = each_layer(&image.layers, publish);
+    if image.root != image.manifest {
+        eprintln!("This covers only {}. Repeat it with --platform for any other platform.", named.platform);
+    }
     if code == ExitCode::SUCCESS {
         let public_key = hex::encode(signer.public_key());
         eprintln!(

@@ -11,6 +11,7 @@ use d7y_command::table::amount;
 use d7y_image::{
     BuildOptions, Checkpoints, Chunk, ChunkSink, IndexSigner, LayerIndex, LayerTrace, SEGMENT_BYTES, Spans,
 };
+use d7y_origin::OriginError;
 use d7y_origin::image::Pushed;
 use d7y_types::{ByteRange, Format, LayerRef, Sha256Digest, Span};
 
@@ -19,6 +20,8 @@ use super::source::{Device, Source, build};
 
 /// Of one blob of a copy. It is held in memory, and sent again whole after a failure.
 const PART_BYTES: usize = 16 << 20;
+/// The statuses with which registries refuse to move an immutable tag.
+const IMMUTABLE_TAG: [u16; 4] = [400, 405, 409, 412];
 const NOT_PUSHED: &str = "cannot push to the image's repository";
 const NO_FILE: &str = "cannot save the layer in $TMPDIR";
 
@@ -47,7 +50,7 @@ impl Publication<'_> {
         let has_trace = |index: &LayerIndex| {
             trace.as_ref().is_none_or(|trace| index.trace.is_recorded() && trace.chunks == index.trace.chunks)
         };
-        let mut blob = None;
+        let (mut blob, replaces) = (None, known.is_some());
         let (mut index, mut copy) = match known {
             Some((index, _)) if has_trace(&index) && !lacks_start_pack(&index) => {
                 return Ok("is already indexed".into());
@@ -65,7 +68,15 @@ impl Publication<'_> {
         }
         let (sealed, Registry { origin, runtime }) = (self.signer.seal(&index)?, self.registry);
         let mut done = format!("pushed an index of {}", amount(sealed.len() as u64));
-        runtime.block_on(origin.publisher().publish(layer, sealed, &copy)).context(NOT_PUSHED)?;
+        match runtime.block_on(origin.publisher().publish(layer, sealed, &copy)) {
+            // Every release has another trace for the layers that it shares with the last one.
+            Err(error @ OriginError::Refused { status, .. })
+                if replaces && IMMUTABLE_TAG.contains(&status.as_u16()) =>
+            {
+                return Ok(format!("keeps its earlier index and trace, as with immutable tags: {error}"));
+            }
+            pushed => pushed.context(NOT_PUSHED)?,
+        }
         if !index.trace.chunks.is_empty() {
             let bytes = index.trace.chunks.iter().map(|chunk| index.chunks[*chunk as usize].bytes()).sum();
             done += &format!(" with a trace that reads {}", amount(bytes));

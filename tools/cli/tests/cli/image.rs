@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use d7y_origin::testing::FakeRegistry;
 use sha2::{Digest, Sha256};
 
 use crate::program::{Ended, d7y};
@@ -74,4 +75,24 @@ fn what_is_no_layer_is_refused_with_a_sentence() {
     ] {
         image("tree", &file).fails(1, why);
     }
+}
+
+/// The layer is an empty tar, so nothing is pushed.
+#[tokio::test(flavor = "multi_thread")]
+async fn index_says_that_it_covers_one_platform() {
+    let (registry, dir) = (FakeRegistry::start().await, tempfile::tempdir().unwrap());
+    let entries = ["amd64", "arm64", "s390x"].map(|architecture| {
+        let digest = registry.add_image("app", architecture, &[registry.add_blob("app", vec![0; 1024])]);
+        let platform = serde_json::json!({"os": "linux", "architecture": architecture});
+        serde_json::json!({"digest": digest, "size": 1, "platform": platform})
+    });
+    let all = serde_json::json!({"schemaVersion": 2, "manifests": entries});
+    registry.add_manifest("app", "1", all.to_string());
+    let [key, peer] = ["index.key", "peer.yaml"].map(|name| dir.path().join(name).display().to_string());
+    fs::write(&key, "7".repeat(64)).unwrap();
+    fs::write(&peer, format!("origin: {{registries: [{{host: '{}', scheme: http}}]}}", registry.host()))
+        .unwrap();
+    let image = format!("{}/app:1", registry.host());
+    d7y(["image", "index", &image, "--key", &key, "--peer", &peer])
+        .check(0, &["has no data", "covers only linux/"]);
 }
