@@ -5,7 +5,7 @@ use d7y_peer::{Config, Role};
 use d7y_types::LayerRef;
 
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, FROM_ORIGIN, Peer, until};
+use crate::rig::{Cluster, Peer, until};
 use crate::{SOON, blob_requests};
 
 const UPLOADED: &str = "d7y_peer_uploaded_bytes_total";
@@ -121,18 +121,4 @@ async fn a_seed_that_frees_its_overflow_reads_the_layer_once_more() {
     seed.running.store.freeze_disk(None);
     start(&cluster, "node", &[&seed]).await.assert_reads(&reference, &layer).await;
     assert_eq!(blob_requests(&registry), 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_seed_that_is_short_of_memory_leaves_its_lost_chunks_to_a_node() {
-    let (registry, layer, cluster) =
-        (FakeRegistry::start().await, TestLayer::with_zeros(25, 1 << 20), Cluster::impatient());
-    let (reference, seed) = (layer.push(&registry), start(&cluster, "seed", &[]).await);
-    seed.running.store.freeze_disk(Some(4 << 20));
-    seed.client.open_layer(&reference, SOON).await.unwrap();
-    let read = seed.metric(FROM_ORIGIN).await;
-    seed.running.store.freeze_disk(Some(0));
-    seed.wait_for_metric("d7y_peer_discarded_bytes_total", f64::from(8 << 20)).await;
-    start(&cluster, "node", &[&seed]).await.assert_reads(&reference, &layer).await;
-    assert_eq!(seed.metric(FROM_ORIGIN).await, read);
 }

@@ -215,7 +215,7 @@ impl Peer {
 
     pub fn stock(&self) -> Stock {
         let is_whole = self.complete_at.is_some();
-        Stock { count: self.piece_count, is_whole, has_all_frames: is_whole, has_unchecked: false }
+        Stock { count: self.piece_count, is_whole, has_all_frames: is_whole, ..Stock::default() }
     }
 
     pub fn hold_state(&self) -> HoldState {

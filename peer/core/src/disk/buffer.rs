@@ -11,7 +11,7 @@ use d7y_types::Moment;
 use super::buffered::{BufferedPieces, Key, Piece, StoredBytes};
 use super::copies::StoredCopies;
 use super::writeback::{DirtyPages, FlushStep, Writeback};
-use crate::policy::{BEHIND_BYTES, SAVING_LASTS, SHORTAGE_LASTS, START_DIRTY_BYTES, STARTS_LAST};
+use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_DIRTY_BYTES, STARTS_LAST};
 
 #[derive(Debug, Default)]
 pub struct BufferRules<P> {
@@ -19,8 +19,6 @@ pub struct BufferRules<P> {
     pub copies: StoredCopies,
     limit_bytes: u64,
     overflow_limit_bytes: u64,
-    /// The last time at which a part of the overflow was discarded.
-    short_at: Option<Moment>,
     /// The first and the last read of the commands that are saving files.
     saving: Option<Range<Moment>>,
     /// The beginning and the end of the starts that have followed each other without a pause.
@@ -68,8 +66,6 @@ pub struct DiskState {
     /// See [`BufferRules::is_in_use`] and [`BufferRules::is_far_behind`].
     pub is_behind: bool,
     pub is_far_behind: bool,
-    /// True for a while after other programs have taken the overflow's memory.
-    pub is_short_of_memory: bool,
     pub discarded_bytes: u64,
     /// The time for which downloads were faster than the disk.
     pub behind_for: Duration,
@@ -93,16 +89,14 @@ impl<P> BufferRules<P> {
             self.overflow_limit_bytes = (free_bytes + before) / 2;
         }
         self.pieces.shrink_overflow(self.overflow_limit_bytes * 4 / 3, now);
-        let has_discarded = self.pieces.overflow_bytes < before;
-        self.short_at = has_discarded.then_some(now).or(self.short_at);
-        has_discarded
+        self.pieces.overflow_bytes < before
     }
 
     /// For tests: while `limit_bytes` is set, the disk seems to take nothing, and the buffer has this size. The overflow has
-    /// four times as much, and a shortage of memory lasts until the next call.
+    /// four times as much.
     #[cfg(feature = "testing")]
     pub fn freeze(&mut self, limit_bytes: Option<u64>) {
-        (self.is_frozen, self.short_at) = (limit_bytes.is_some(), None);
+        self.is_frozen = limit_bytes.is_some();
         self.limit_bytes = limit_bytes.unwrap_or(self.limit_bytes);
         self.overflow_limit_bytes = 4 * self.limit_bytes;
     }
@@ -214,9 +208,6 @@ impl<P> BufferRules<P> {
             room_for_copies: self.copies.room_bytes(),
             is_behind: self.is_in_use(),
             is_far_behind: self.is_far_behind(),
-            is_short_of_memory: self
-                .short_at
-                .is_some_and(|at| self.is_frozen || now.since(at) < SHORTAGE_LASTS),
             discarded_bytes: self.pieces.discarded_bytes(),
             behind_for: self.behind_for + self.behind_since.map_or(Duration::ZERO, |since| now.since(since)),
         }

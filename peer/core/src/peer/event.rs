@@ -194,4 +194,6 @@ pub struct Stock {
     pub has_all_frames: bool,
     /// Some pieces may yet turn up on this disk: from an earlier boot, or in another task.
     pub has_unchecked: bool,
+    /// This seed has discarded chunks of a layer for lack of memory, before its disk had taken them.
+    pub has_discarded: bool,
 }

@@ -91,6 +91,8 @@ struct Task {
     spans: SpanTable,
     downloads: downloads::Downloads,
     owed: Option<owed::OwedLayer>,
+    /// This seed has left the origin to a node once.
+    has_passed_lease: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

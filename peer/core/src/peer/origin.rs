@@ -139,7 +139,7 @@ impl Core {
         if self.role == Role::Node && self.directory.is_held_by_somebody(id) {
             return refuse("the requested node has only a part of the layer or file");
         }
-        // A seed never leaves the origin to a node, because every node that it refuses would read a copy.
+        // A seed does not refuse a node, because every node that it refuses would read a copy.
         let is_equal = self.role == Role::Node || self.directory.seeds.has(asker);
         if is_equal && self.cases.is_waiting(id, self.now) {
             // Both want it: one of the two goes.
@@ -381,6 +381,10 @@ impl Core {
     }
 
     fn read_again(&mut self, id: TaskId) {
+        if self.passes_lease(id) {
+            self.actions.push(Action::Resign(id));
+            return self.end_run(id, Ok(End::Refused));
+        }
         if layout_of(&self.tasks, id) == Layout::Stream {
             return self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
         }
@@ -388,6 +392,14 @@ impl Core {
         let patience = self.policy.patience;
         let until = self.agenda().after(id, patience);
         enter(&mut self.runs, id, Stage::ReadingSpans(until));
+    }
+
+    /// A seed without memory takes lost chunks only at its disk's rate, so a node would not wait and would read them too. The scheduler
+    /// names one node instead. If that node cannot read, the lease returns and the seed does.
+    fn passes_lease(&mut self, id: TaskId) -> bool {
+        let has_lease = self.directory.assigned(id).is_some_and(|plan| plan.lease == Lease::Myself);
+        let task = self.tasks.get_mut(&id).filter(|task| has_lease && task.stock.has_discarded);
+        task.is_some_and(|task| !std::mem::replace(&mut task.has_passed_lease, true))
     }
 
     fn send(&mut self, id: TaskId, errand: Errand, stage: Stage) {

@@ -21,9 +21,6 @@ pub const READ_LASTS: Duration = Duration::from_secs(5);
 pub(crate) const PART_OF_LAST_READ: u64 = 8;
 /// Readers count as outrunning the disk for this long after a discard.
 pub(crate) const DISCARDING_LASTS: Duration = Duration::from_secs(2);
-/// A seed that has discarded a part of its overflow leaves the origin to nodes for this long. It is half of a read's deadline, so that
-/// the seed still reads in time if no node can.
-pub(crate) const SHORTAGE_LASTS: Duration = Duration::from_secs(30);
 
 /// The dirty pages may keep the disk busy for this long, which is what they add to a container's exit.
 pub(crate) const DIRTY_TIME: Duration = Duration::from_millis(500);

@@ -66,6 +66,7 @@ impl Run {
             is_whole,
             has_all_frames: is_whole,
             has_unchecked: self.below(8) == 0,
+            has_discarded: self.below(8) == 0,
         }
     }
 

@@ -314,3 +314,27 @@ fn a_read_does_not_end_before_pieces_that_a_parent_has_and_does_not_send() {
         by 3000 ms reads the origin from 3 to 16",
     );
 }
+
+#[test]
+fn a_seed_without_memory_passes_the_lease_once_and_only_with_a_scheduler() {
+    play(
+        "seed
+        0 ms scheduler names lease me
+        0 ms me has discarded
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 110 ms resigns
+        until 19000 ms never reads the origin
+        20000 ms node-1 asks for 3
+        by 20010 ms reads the origin
+        at most 1 times resigns",
+    );
+    play(
+        "seed
+        0 ms scheduler dies
+        0 ms me has discarded
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 3000 ms reads the origin",
+    );
+}

@@ -42,6 +42,7 @@ pub struct Stage {
     read_takes: Duration,
     here: BTreeSet<u32>,
     is_full: bool,
+    has_discarded: bool,
     is_file: bool,
     /// The disk takes not even a table.
     is_broken: bool,
@@ -90,6 +91,7 @@ impl Stage {
             is_wanted: false,
             has_had_table: false,
             is_full: false,
+            has_discarded: false,
             is_file: false,
             is_broken: false,
             origin,
@@ -211,6 +213,7 @@ impl Stage {
             }
             ["is", "starting"] => self.feed(Event::StartsEnd(self.now + Duration::from_secs(2))),
             ["has", "no", "room"] => self.is_full = true,
+            ["has", "discarded"] => self.has_discarded = true,
             ["has", "room"] => self.is_full = false,
             ["keeps", what] => self.is_broken = what == "nothing",
             ["evicts"] => self.tell(TaskEvent::Evicted),
@@ -336,7 +339,13 @@ impl Stage {
 
     fn stock(&self) -> Stock {
         let is_whole = self.here.len() == PIECES as usize;
-        Stock { count: self.here.len() as u32, is_whole, has_all_frames: is_whole, has_unchecked: false }
+        Stock {
+            count: self.here.len() as u32,
+            is_whole,
+            has_all_frames: is_whole,
+            has_unchecked: false,
+            has_discarded: self.has_discarded,
+        }
     }
 
     fn actor(&mut self, name: &str) -> &mut Actor {

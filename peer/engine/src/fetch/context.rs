@@ -69,6 +69,7 @@ pub fn stock(layer: &Layer, role: Role) -> Stock {
         is_whole: if role == Role::Seed { has_all_frames } else { layer.readable().is_full() },
         has_all_frames,
         has_unchecked: !layer.recheck().claimed().is_empty() || !layer.with_duplicates().is_empty(),
+        has_discarded: role == Role::Seed && !layer.reference().is_verbatim() && layer.has_discarded(),
     }
 }
 

@@ -270,7 +270,7 @@ impl Node {
 
     fn stock(&self) -> Stock {
         let is_whole = self.is_complete();
-        Stock { count: self.arrivals, is_whole, has_all_frames: is_whole, has_unchecked: false }
+        Stock { count: self.arrivals, is_whole, has_all_frames: is_whole, ..Stock::default() }
     }
 
     fn tell(&mut self, event: TaskEvent) {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use d7y_origin::Contact;
 use d7y_peer_core::{Consent, Errand, Parent, Reread, Stock, TaskEvent};
 use d7y_store::{Layer, Scrub, StoreError};
-use d7y_types::FailureCode;
 
 use super::Downloader;
 use super::bring::Lost;
@@ -117,16 +116,6 @@ impl Downloader {
         pieces: Reread,
         contact: &Contact,
     ) -> Result<(), OpenFailure> {
-        // The seed could take the chunks only at its disk's rate, so the nodes would not wait and would read them too.
-        if !layer.reference().is_verbatim()
-            && layer.has_discarded()
-            && self.store.disk_state().is_short_of_memory
-        {
-            return Err(OpenFailure::new(
-                FailureCode::Unavailable,
-                "the seed is short of memory, and its disk is behind",
-            ));
-        }
         let (_under_way, task) = (self.tasks.shutdown().delay_stop(), layer.digest());
         tracing::warn!(layer = %task, "no peer has the requested data; downloading it from the origin again");
         let mut refused = None;
