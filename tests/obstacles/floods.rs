@@ -12,7 +12,7 @@ use d7y_peer_client::LocalClient;
 use d7y_proto::manager::DiscoverRequest;
 use d7y_proto::manager::manager_client::ManagerClient;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
-use d7y_proto::scheduler::{Announce, PeerMessage, Role, peer_message};
+use d7y_proto::scheduler::{Announce, PeerMessage, Role, peer_message, scheduler_message};
 use d7y_rig::hostile;
 use d7y_transfer::{Open, OpenStream, Opened};
 use futures_util::future::join_all;
@@ -323,7 +323,11 @@ async fn is_served(port: SocketAddr, speaks: Speaks) {
             let message = PeerMessage { message: Some(peer_message::Message::Announce(announce)) };
             let mut scheduler = SchedulerClient::new(connect(port, &NODE, scheduler).await);
             let session = scheduler.session(stream::iter([message]).chain(stream::pending())).await.unwrap();
-            session.into_inner().message().await.unwrap().expect("a welcome");
+            let mut messages = session.into_inner();
+            while !matches!(
+                messages.message().await.unwrap().expect("a welcome").message,
+                Some(scheduler_message::Message::Welcome(_))
+            ) {}
         }
         Speaks::Http => {
             // The relay to the port needs this runtime meanwhile.

@@ -43,7 +43,7 @@ pub(crate) struct Incoming {
     /// `None` once it is the first of `members`.
     only: Option<Metered>,
     members: Vec<Member>,
-    /// The number that the server has given to the connection, and the proof that a client owns it. Older servers give none.
+    /// The number that the server has given to the connection, and the proof that a client owns it.
     name: Option<(u32, Channel)>,
     joining: Option<Joining>,
     next_batch: u32,

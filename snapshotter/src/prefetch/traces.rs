@@ -18,7 +18,7 @@ use crate::meta::{RemoteLayer, Snapshot, visible};
 /// window's end.
 const TRACE_QUIET: Duration = Duration::from_secs(1);
 /// A start that never pauses is handed over at this interval. `d7y image index --trace` relies on it.
-const TRACE_EVERY: Duration = Duration::from_secs(4);
+const TRACE_EVERY: Duration = Duration::from_secs(3);
 /// How long handing a trace to the peer may take.
 const TRACE_DEADLINE: Duration = Duration::from_secs(30);
 

@@ -205,7 +205,10 @@ fn immutable_tags_keep_their_indexes_and_fail_no_pipeline() -> Result<()> {
             })));
         };
         immutable();
-        ensure!(run(&mut index(lab, &wanted, "index.key")?).is_err(), "a first index was refused");
+        ensure!(
+            run(&mut index(lab, &wanted, "index.key")?).is_err(),
+            "a refused first index did not fail the command"
+        );
         cluster.registry.counter.set_rule(None);
         // As an earlier release with the same layers has done.
         run(&mut index(lab, &wanted, "index.key")?)?;

@@ -96,9 +96,11 @@ impl Relay {
         let follower = self.followers.get_mut(address).filter(|it| self.is_reader || it.zone.is_none())?;
         follower.times = follower.times.saturating_add(1);
         let (zone, times) = (follower.zone.clone(), follower.times);
+        // A follower ignores a second referral unless the first has brought it a piece.
+        let may_skip = zone.is_some() || has > follower.has;
         let before = match times {
             1 => self.append(address.into(), &zone).filter(|before| self.followers[before].has >= has),
-            2 => self.skip_one(address),
+            2 if may_skip => self.skip_one(address),
             _ => None,
         };
         let depth = before.as_ref().map_or(0, |before| self.followers[before].depth + 1);
@@ -179,13 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_comes_again_skips_one_peer_and_is_then_served() {
-        let mut relay = Relay::default();
-        let asked = ["one", "two", "three", "three", "three"].map(|asker| relay.of_file(new(asker), LARGE));
-        assert_eq!(
-            asked.each_ref().map(Option::as_deref),
-            [None, Some("one"), Some("two"), Some("one"), None]
-        );
+    fn a_follower_that_comes_again_skips_one_peer_if_it_got_pieces_and_is_then_served() {
+        for (has, expected) in [(0, None), (1, Some("one"))] {
+            let mut relay = Relay::default();
+            let asked = ["one", "two", "three"].map(|asker| relay.of_file(new(asker), LARGE));
+            assert_eq!(asked[2].as_deref(), Some("two"));
+            let again = [has, 2].map(|has| relay.of_file(Newcomer { address: "three", has }, LARGE));
+            assert_eq!(again.each_ref().map(Option::as_deref), [expected, None]);
+        }
     }
 
     /// The followers of the reader, the most that any follower has, and the length of the longest line.

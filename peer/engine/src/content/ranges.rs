@@ -111,13 +111,13 @@ impl Ranges {
             let probe = (layer.format == Format::NydusBootstrap && range == ByteRange::new(0, layer.size))
                 .then(|| self.read(layer, blob, ByteRange::new(layer.size / 2, 1)));
             let (read, probed) = tokio::join!(self.read(layer, blob, range), OptionFuture::from(probe));
-            match read.and_then(|bytes| probed.transpose().map(|_| bytes)) {
-                Ok(bytes) => drop(reply.send(bytes)),
-                Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
-                    return Ok(Err(BuildError::Metadata("its registry does not support Range requests")));
-                }
-                Err(error) => return Err(failure::of_origin(&error)),
+            let lacks_ranges = |it: &Result<_, _>| {
+                matches!(it, Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }))
+            };
+            if lacks_ranges(&read) || probed.as_ref().is_some_and(lacks_ranges) {
+                return Ok(Err(BuildError::Metadata("its registry does not support Range requests")));
             }
+            let _ = reply.send(read.map_err(|error| failure::of_origin(&error))?);
         }
         parser.await.map_err(|panic| OpenFailure::internal(&panic))
     }

@@ -131,8 +131,11 @@ impl Traces {
         let known = self.find(manifest).await;
         // A start whose reads were prefetched seems shorter than it is.
         let (start_ms, known) = (known.start_ms.max(start.start_ms), chunks_of(&known));
-        let all = joined(&known, &chunks_of(start));
-        let has_grown = (all.len() - known.len()) * MIN_GAIN >= known.len().max(1);
+        let recorded = chunks_of(start);
+        let all = joined(&known, &recorded);
+        // The same start may arrive in parts, and its last one may be small.
+        let goes_on = recorded.len() > known.len() && recorded.starts_with(&known);
+        let has_grown = goes_on || (all.len() - known.len()) * MIN_GAIN >= known.len().max(1);
         if has_grown {
             let manifest_digest = manifest.0.to_vec();
             self.publish(

@@ -89,22 +89,30 @@ impl Publisher<'_> {
         self.push(beside, Object::Blob(pushed.digest), Payload::Held(content.into())).await.map(|()| pushed)
     }
 
-    /// Makes an index, whose pack has been pushed in these parts, that of a layer.
+    /// Pushes the blobs of an index, whose pack has been pushed in these parts. Returns the manifest for [`Self::publish`].
     ///
     /// # Errors
     /// As [`Self::push_blob`].
-    pub async fn publish(
+    pub async fn push_index(
         &self,
         layer: &LayerRef,
         index: Vec<u8>,
         pack: &[Pushed],
-    ) -> Result<(), OriginError> {
+    ) -> Result<String, OriginError> {
         let descriptor = |media_type, blob: &Pushed| json!({ "mediaType": media_type, "digest": blob.digest, "size": blob.bytes });
         let config = self.push_blob(layer, json!({ "layer": layer.digest }).to_string().into()).await?;
         let mut layers = vec![descriptor(INDEX, &self.push_blob(layer, index).await?)];
         layers.extend(pack.iter().map(|part| descriptor(PACK, part)));
         let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": descriptor(ARTIFACT, &config), "layers": layers });
-        self.push(layer, Object::Manifest(&tag(layer)), Payload::Held(manifest.to_string().into())).await
+        Ok(manifest.to_string())
+    }
+
+    /// Makes a pushed index that of its layer.
+    ///
+    /// # Errors
+    /// As [`Self::push_blob`].
+    pub async fn publish(&self, layer: &LayerRef, manifest: String) -> Result<(), OriginError> {
+        self.push(layer, Object::Manifest(&tag(layer)), Payload::Held(manifest.into())).await
     }
 
     pub(super) async fn push(

@@ -79,7 +79,8 @@ async fn what_is_published_is_the_documented_artifact_and_is_found_by_its_layer(
     assert_eq!(origin.published_index(&layer, 100).await.unwrap(), None);
     let first = origin.publisher().push_blob(&layer, b"first".into()).await.unwrap();
     let second = origin.publisher().push_blob(&layer, b"second".into()).await.unwrap();
-    origin.publisher().publish(&layer, b"index".into(), &[first, second]).await.unwrap();
+    let manifest = origin.publisher().push_index(&layer, b"index".into(), &[first, second]).await.unwrap();
+    origin.publisher().publish(&layer, manifest).await.unwrap();
     let put = registry.asked().pop().unwrap();
     assert_eq!(put.target, format!("/v2/app/manifests/d7y-{}", layer.task().to_hex()));
     let config = format!("{{\"layer\":\"{}\"}}", layer.digest);
@@ -151,7 +152,11 @@ async fn no_manifest_names_a_blob_that_was_not_taken() {
     for (instead, expected, requests) in table {
         let registry = registry(instead);
         let (origin, layer) = publisher(&registry);
-        let end = kind(&origin.publisher().publish(&layer, b"index".into(), &[]).await);
+        let publisher = origin.publisher();
+        let publish = async {
+            publisher.publish(&layer, publisher.push_index(&layer, b"index".into(), &[]).await?).await
+        };
+        let end = kind(&publish.await);
         let has_manifest = registry.asked().iter().any(|asked| asked.target.contains("/manifests/"));
         assert_eq!(
             (end.as_str(), registry.asked().len(), has_manifest),

@@ -50,7 +50,7 @@ impl Publication<'_> {
         let has_trace = |index: &LayerIndex| {
             trace.as_ref().is_none_or(|trace| index.trace.is_recorded() && trace.chunks == index.trace.chunks)
         };
-        let (mut blob, replaces) = (None, known.is_some());
+        let (mut blob, was_sound) = (None, known.as_ref().is_some_and(|(index, _)| !lacks_start_pack(index)));
         let (mut index, mut copy) = match known {
             Some((index, _)) if has_trace(&index) && !lacks_start_pack(&index) => {
                 return Ok("is already indexed".into());
@@ -68,10 +68,11 @@ impl Publication<'_> {
         }
         let (sealed, Registry { origin, runtime }) = (self.signer.seal(&index)?, self.registry);
         let mut done = format!("pushed an index of {}", amount(sealed.len() as u64));
-        match runtime.block_on(origin.publisher().publish(layer, sealed, &copy)) {
+        let manifest = runtime.block_on(origin.publisher().push_index(layer, sealed, &copy));
+        match runtime.block_on(origin.publisher().publish(layer, manifest.context(NOT_PUSHED)?)) {
             // Every release has another trace for the layers that it shares with the last one.
             Err(error @ OriginError::Refused { status, .. })
-                if replaces && IMMUTABLE_TAG.contains(&status.as_u16()) =>
+                if was_sound && IMMUTABLE_TAG.contains(&status.as_u16()) =>
             {
                 return Ok(format!("keeps its earlier index and trace, as with immutable tags: {error}"));
             }

@@ -9,10 +9,10 @@ use d7y_types::{LayerRef, Sha256Digest};
 
 use crate::node_peer::{self, NodePeer};
 
-/// The snapshotter sends a recording within this time of any new read.
-const SENT_WITHIN: Duration = Duration::from_secs(5);
+/// The snapshotter sends a recording within half of this time of any new read.
+const SENT_WITHIN: Duration = Duration::from_secs(6);
 /// A container that keeps reading is not waited for longer than this many times.
-const MAX_WAITS: usize = 12;
+const MAX_WAITS: usize = 10;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 pub struct Trace(RecordTrace);

@@ -51,7 +51,7 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
     let password = args.password()?;
     let mut list = Wishlist::read(args, names).await?;
     let (api, password) = (args.manager.api_or(&args.kubernetes)?, password.as_deref());
-    list.adapt(&api, args).await?;
+    list.use_clusters_hub(&api, args).await?;
     if args.dry_run {
         return dry_run::run(&api, args, &list).await;
     }

@@ -74,7 +74,7 @@ impl Wishlist {
     }
 
     /// Names `hf://` files by the cluster's hub, as its nodes do, unless the user has named a hub.
-    pub async fn adapt(&mut self, api: &Api, args: &Args) -> Result<()> {
+    pub async fn use_clusters_hub(&mut self, api: &Api, args: &Args) -> Result<()> {
         if self.wanted.iter().any(|it| it.name.starts_with("hf://")) {
             let settings = api.get("/api/v1/preheat-settings").await?;
             self.use_hub(text(&settings["hub_endpoint"]).trim_end_matches('/'), &args.choice);
