@@ -1,6 +1,6 @@
 //! Preheats of images that only the manager can open.
 
-use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
+use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Seen, Turn};
 use d7y_peer::{Config, Role};
 use d7y_proto::local::{PutLogin, Reason};
 use d7y_transfer::Open;
@@ -13,7 +13,7 @@ use crate::files::content;
 use crate::layer::TestLayer;
 use crate::managed::{Site, image, is_fetching, layer_requests};
 use crate::mirror::{mirrored, path, token, write_login};
-use crate::rig::{Cluster, FROM_ORIGIN, seed_with, total};
+use crate::rig::{Cluster, FROM_ORIGIN, seed_with, total, until};
 use crate::scheduled::{join_nodes, join_with};
 use crate::tickets::Bob;
 use crate::{SOON, blob_requests, refused};
@@ -118,9 +118,8 @@ async fn a_seed_reads_with_what_the_nodes_are_logged_in_with() {
     join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
     assert_eq!(total(&nodes, FROM_ORIGIN).await, 0.0);
     seed.assert_metric(FROM_ORIGIN, reference.size as f64).await;
-    let password = |seen: &d7y_origin::testing::Seen| {
-        seen.authorization.as_deref().is_some_and(|header| header.starts_with("Basic "))
-    };
+    let password =
+        |seen: &Seen| seen.authorization.as_deref().is_some_and(|header| header.starts_with("Basic "));
     assert!(registry.seen().iter().filter(|seen| password(seen)).all(|seen| !seen.is_blob()));
 }
 
@@ -203,4 +202,20 @@ async fn without_narrow_tokens_the_mirror_keeps_its_clients_token_from_the_seed(
     let answer = node.ask("GET", &path(&blob), &[&token(&registry).await]).await;
     assert!(answer.status() == 200 && answer.body == content(300_000), "{}", answer.head);
     assert_eq!(seed.metric(FROM_ORIGIN).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_pull_secret_gets_its_token_before_any_layer_is_opened() {
+    let (registry, cluster, scheduler) = (with_tokens().await, Cluster::new(), Scheduler::start().await);
+    let (name, layers) = image(&registry);
+    let nowhere = |config: &mut Config| config.origin.docker_config = Some("/nonexistent".into());
+    let seed = join_with(&cluster, scheduler.address, "seed", seed_with(nowhere)).await;
+    let node = join_with(&cluster, scheduler.address, "node", nowhere).await;
+    let is_login = |seen: &Seen| seen.authorization.as_deref().is_some_and(|it| it.starts_with("Basic "));
+    let logins = || registry.seen().into_iter().filter(is_login).count();
+    let secret = PutLogin { image: name, auth: "cm9ib3Q6aHVudGVyMg==".into(), ..PutLogin::default() };
+    node.client.put_login(secret, SOON).await.unwrap();
+    until("the node has logged in", async || logins() == 1).await;
+    join_all(layers.iter().map(|(reference, layer)| node.assert_reads(reference, layer))).await;
+    seed.assert_metric(FROM_ORIGIN, layers.iter().map(|(layer, _)| layer.size as f64).sum()).await;
 }

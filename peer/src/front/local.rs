@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::spans::{About, Spans};
+use d7y_origin::image::ImageName;
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_peer_core::policy::SLOW_READ;
 use d7y_proto::local::{
@@ -256,12 +257,19 @@ impl LocalService {
     }
 
     async fn put_login(&self, login: PutLogin) -> Answer {
-        let logins = self.logins.clone();
+        let (logins, image) = (self.logins.clone(), login.image.parse::<ImageName>());
         let put = tokio::task::spawn_blocking(move || logins.put(login)).await;
-        match put {
-            Ok(true) => done(),
-            _ => invalid("the login is malformed, or is not for the image's registry"),
+        let (Ok(Some(is_new)), Ok(ImageName { registry, repository, version })) = (put, image) else {
+            return invalid("the login is malformed, or is not for the image's registry");
+        };
+        // containerd needs several round trips for the manifest meanwhile. A known login may belong to a pull that needs no layer.
+        if is_new {
+            let origin = self.services.origin.clone();
+            let log_in =
+                async move { origin.prepare_login(&registry, &repository, &version.to_string()).await };
+            self.services.tasks.background("log in", log_in);
         }
+        done()
     }
 
     fn park(&self, name: String, descriptor: Option<OwnedFd>) -> Answer {

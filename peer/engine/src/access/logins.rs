@@ -90,13 +90,13 @@ impl Logins {
         Self { origin, file, key, known: Mutex::new(known) }
     }
 
-    /// Blocks on the disk where the login is new. False when it is of no use.
-    pub fn put(&self, login: PutLogin) -> bool {
-        let Some(login) = Known::of(login) else { return false };
+    /// Returns true if the login is new, and then blocks on the disk. Returns `None` if it is of no use.
+    pub fn put(&self, login: PutLogin) -> Option<bool> {
+        let login = Known::of(login)?;
         login.log_in(&self.origin);
         let mut known = self.known.lock();
         if known.contains(&login) {
-            return true;
+            return Some(false);
         }
         known.retain(|other| !other.is_of(&login));
         known.push(login);
@@ -108,7 +108,7 @@ impl Logins {
                 "failed to save the registry credentials of image pulls; a restart will lose them"
             );
         }
-        true
+        Some(true)
     }
 }
 
@@ -151,9 +151,13 @@ mod tests {
             Logins::open(directory.path(), &[key; 32], Arc::new(Origin::new(config).unwrap()))
         };
         let first = logins(1);
-        assert!(first.put(login("registry.example/app:1", "0ld-s3cret")));
-        assert!(first.put(login("registry.example/app:2", "s3cret")), "of the same repository");
-        assert!(first.put(login("nginx", "s3cret")));
+        assert_eq!(first.put(login("registry.example/app:1", "0ld-s3cret")), Some(true));
+        assert_eq!(
+            first.put(login("registry.example/app:2", "s3cret")),
+            Some(true),
+            "of the same repository"
+        );
+        assert_eq!([(); 2].map(|()| first.put(login("nginx", "s3cret"))), [Some(true), Some(false)]);
         let raw = std::fs::read(directory.path().join("logins")).unwrap();
         for word in ["s3cret", "robot", "registry.example"] {
             assert!(!raw.windows(word.len()).any(|part| part == word.as_bytes()), "{word}");

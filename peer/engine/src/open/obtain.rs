@@ -190,10 +190,20 @@ impl Opener {
                     if terms.grant.is_none() && self.access.may_help(content, code) =>
                 {
                     terms.grant = Some(self.access.grant_for(parent, content).await.ok_or(refusal)?);
+                    if code == FailureCode::Unauthorized && self.access.asks_for_tickets() {
+                        self.read_key_early(content);
+                    }
                 }
                 Err(NotReceived::Refused(refusal)) => return Err(refusal),
             }
         }
+    }
+
+    /// A seed that was refused a layer will want a ticket for it. The key is read while the seed opens the layer, and then remembered.
+    fn read_key_early(&self, content: &Content) {
+        let (access, content) = (self.access.clone(), content.clone());
+        let read = async move { drop(access.key_by(&content, KeyKind::of(&content)[0]).await) };
+        self.tasks.background("read an access key", read);
     }
 
     async fn read_origin(

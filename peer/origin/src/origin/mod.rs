@@ -281,6 +281,16 @@ impl Origin {
         self.fetcher.tokens.log_in(registry, repository, login);
     }
 
+    /// Gets a token with the login of [`Self::log_in`] before a read needs it. That read reports any failure, so this does not retry.
+    pub async fn prepare_login(&self, registry: &str, repository: &str, version: &str) {
+        let Ok(route) = self.route(registry, repository, Capability::Pull).await else { return };
+        let prepare = async |target: Target<'_>, patience: &mut _| {
+            let _ = self.fetcher.prepare_pull_login(target, Object::Manifest(version), patience).await;
+            Ok(())
+        };
+        let _ = route.run(repository, prepare).await;
+    }
+
     /// The access that others need to read `repository`, which this origin can read: a token that is good for nothing else, where
     /// the registry issues such tokens. `manifest` is the digest of an image there, on which it is tried.
     ///

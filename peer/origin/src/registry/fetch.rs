@@ -188,6 +188,24 @@ impl Fetcher {
         }
     }
 
+    /// Fetches the challenge and the token that the first read with the login of a pull would otherwise wait for.
+    pub async fn prepare_pull_login(
+        &self,
+        target: Target<'_>,
+        object: Object<'_>,
+        patience: &mut Patience,
+    ) -> Result<(), OriginError> {
+        if !self.tokens.uses_pull_login(target) || self.tokens.current(target).is_some() {
+            return Ok(());
+        }
+        let (reply, speaker) =
+            self.follow(target, ObjectAsk { object, want: Want::Head }, None, patience).await?;
+        let Some(challenge) = self.way_in(target, &reply, speaker, None).await? else { return Ok(()) };
+        reply.body.drain(patience).await;
+        self.tokens.note_challenge(target, &challenge);
+        self.tokens.renew(target, &challenge, None, patience).await.map(drop)
+    }
+
     /// The access that others need to read this repository, tried on one of its objects.
     pub async fn pull_access(
         &self,
@@ -199,6 +217,9 @@ impl Fetcher {
         let brought = self.tokens.granted_token(target);
         let brought = brought.map(|token| PullAccess::with_token(token, target.repository));
         if let Some(access @ PullAccess::Token(_)) = brought {
+            return Ok(access);
+        }
+        if let Some(access @ PullAccess::Token(_)) = self.tokens.access_of_pull(target) {
             return Ok(access);
         }
         if !self.tokens.has_login(target).await? {

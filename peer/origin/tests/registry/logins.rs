@@ -220,3 +220,22 @@ async fn a_rate_limit_on_a_manifest_does_not_pause_blobs() {
     assert_eq!(visitor.pass_on(&registry.host(), "app", &request).await.unwrap().status, 429);
     assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok");
 }
+
+#[tokio::test]
+async fn a_prepared_login_is_lent_and_read_with_until_it_is_replaced_or_nearly_over() {
+    for (life, replaces, is_reused) in [(300, false, true), (25, false, false), (300, true, false)] {
+        let (registry, layer) = serving(private(), 10).await;
+        let (origin, host) = (origin(), registry.host());
+        registry.set_token_life(life);
+        origin.log_in(&host, "app", password("hunter2"));
+        origin.prepare_login(&host, "app", "1").await;
+        origin.probe(&layer).await.unwrap();
+        assert_eq!(registry.seen().len(), 3, "a challenge, a token and the blob");
+        if replaces {
+            origin.log_in(&host, "app", password("wrong"));
+        }
+        let access = origin.pull_access_to(&layer).await;
+        assert_eq!(matches!(access, Ok(PullAccess::Token(_))), !replaces);
+        assert_eq!(registry.seen().len() == 3, is_reused, "{life} {replaces}");
+    }
+}

@@ -1,8 +1,14 @@
 //! Logging in before the first request to a private repository, which saves that request's 401.
 
-use super::{Target, Tokens};
+use std::time::Duration;
+
+use super::{Key, Target, Tokens};
 use crate::net::Patience;
 use crate::registry::challenge::Challenge;
+use crate::registry::grant::{PullAccess, PullToken};
+
+/// Half of the shortest life that the token specification allows.
+const LEAST_LENT_LIFE: Duration = Duration::from_secs(30);
 
 impl Tokens {
     /// Gets a token with the challenge that the host sent last, for whichever repository. After a failure the next request fetches
@@ -16,6 +22,15 @@ impl Tokens {
         if self.renew(target, &challenge, None, patience).await.is_err() {
             self.challenges.lock().pop(&target.endpoint.name);
         }
+    }
+
+    /// The access that the current token gives, if it was made from the login of a pull and has time for a download to begin.
+    pub fn access_of_pull(&self, target: Target<'_>) -> Option<PullAccess> {
+        let current = self.current(target).filter(|current| current.is_of_pull)?;
+        let login = self.logins.lock().peek(&Key::of(target))?.active()?.clone();
+        let issued_for = self.slot(target).latest.lock().as_ref()?.credentials.clone();
+        let token = PullToken::issued_for(current, &login).filter(|_| issued_for == Some(login.clone()))?;
+        (token.life() > LEAST_LENT_LIFE).then(|| PullAccess::with_token(token, target.repository))
     }
 
     /// Remembers a challenge that fits every repository of its host.
