@@ -322,6 +322,8 @@ impl Core {
         match act {
             Act::Wait => self.leave_to_others(id),
             Act::AwaitTurn => self.end_run(id, Ok(End::NotYet)),
+            // Gathering would have the seed fetch the chunks from that node, into the memory that it lacks.
+            Act::Fill if self.is_to_pass_lease(id) => self.pass_lease(id),
             Act::Fill => self.send(id, Errand::Gather, Stage::Gathering),
             Act::Read => self.read_again(id),
             Act::Ask(peers, then) => {
@@ -381,9 +383,8 @@ impl Core {
     }
 
     fn read_again(&mut self, id: TaskId) {
-        if self.passes_lease(id) {
-            self.actions.push(Action::Resign(id));
-            return self.end_run(id, Ok(End::Refused));
+        if self.is_to_pass_lease(id) {
+            return self.pass_lease(id);
         }
         if layout_of(&self.tasks, id) == Layout::Stream {
             return self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
@@ -396,10 +397,15 @@ impl Core {
 
     /// A seed without memory takes lost chunks only at its disk's rate, so a node would not wait and would read them too. The scheduler
     /// names one node instead. If that node cannot read, the lease returns and the seed does.
-    fn passes_lease(&mut self, id: TaskId) -> bool {
-        let has_lease = self.directory.assigned(id).is_some_and(|plan| plan.lease == Lease::Myself);
-        let task = self.tasks.get_mut(&id).filter(|task| has_lease && task.stock.has_discarded);
-        task.is_some_and(|task| !std::mem::replace(&mut task.has_passed_lease, true))
+    fn is_to_pass_lease(&self, id: TaskId) -> bool {
+        self.directory.assigned(id).is_some_and(|plan| plan.lease == Lease::Myself)
+            && self.tasks.get(&id).is_some_and(|task| task.stock.has_discarded && !task.has_passed_lease)
+    }
+
+    fn pass_lease(&mut self, id: TaskId) {
+        self.tasks.entry(id).and_modify(|task| task.has_passed_lease = true);
+        self.actions.push(Action::Resign(id));
+        self.end_run(id, Ok(End::Refused));
     }
 
     fn send(&mut self, id: TaskId, errand: Errand, stage: Stage) {
