@@ -219,3 +219,16 @@ async fn a_new_pull_secret_gets_its_token_before_any_layer_is_opened() {
     join_all(layers.iter().map(|(reference, layer)| node.assert_reads(reference, layer))).await;
     seed.assert_metric(FROM_ORIGIN, layers.iter().map(|(layer, _)| layer.size as f64).sum()).await;
 }
+
+/// The registry lets the seed in between its two requests, as when another layer has brought a node's token.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_lookup_of_a_published_index_is_repeated_once_the_layer_is_open() {
+    let (registry, cluster, layer) =
+        (FakeRegistry::start().await, Cluster::new(), TestLayer::random(4, 50_000));
+    let (reference, host) = (layer.push(&registry), registry.host());
+    let looks = seed_with(move |config| config.index_trust.published_at = vec![host.clone()]);
+    let seed = cluster.start_with("seed", &[], looks).await;
+    registry.manifests_then([Turn::status(403)]);
+    seed.client.open_layer(&reference, SOON).await.unwrap();
+    assert_eq!(registry.seen().iter().filter(|seen| seen.target.contains("/manifests/d7y-")).count(), 2);
+}

@@ -139,7 +139,7 @@ impl OriginReads {
             Content::Layer(layer) if layer.format.is_seekable() => {
                 self.read_seekable(layer, reporter, replies).await
             }
-            Content::Layer(layer) => match self.read_published(layer).await {
+            Content::Layer(layer) => match self.read_published(layer).await? {
                 Some(ready) => Ok(ready),
                 None => self.read_layer(layer, reporter, replies).await,
             },

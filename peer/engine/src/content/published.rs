@@ -12,25 +12,36 @@ use crate::metrics::{Source, opened};
 use crate::stored::on_disk;
 
 impl OriginReads {
-    /// Nothing where there is none that is believed: the layer is read as ever.
-    pub(super) async fn read_published(&self, layer: &LayerRef) -> Option<Arc<Layer>> {
+    /// Returns `None` if there is no trusted index, so that the layer is read in full.
+    pub(super) async fn read_published(&self, layer: &LayerRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
         if !self.trust.looks_for_index_at(&layer.registry) {
-            return None;
+            return Ok(None);
         }
-        self.take_published(layer).await.unwrap_or_else(|failure| {
+        let look = async || {
+            let found = self.origin.published_index(layer, MAX_INDEX_BYTES as u64).await;
+            found.map_err(|error| failure::of_origin(&error))
+        };
+        let mut found = look().await;
+        // A node's token may arrive at any moment, for another layer. The download would then succeed, without this layer's index.
+        if is_refused(&found) && !self.suppliers.can_supply(layer) {
+            let probed = self.origin.probe(layer).await.map_err(|error| failure::of_origin(&error));
+            if is_refused(&probed) {
+                return probed.map(|()| None);
+            }
+            found = look().await;
+        }
+        let taken = match found {
+            Ok(Some(sealed)) => self.take_published(layer, sealed).await.map(Some),
+            Ok(None) | Err(OpenFailure { code: FailureCode::Unauthorized, .. }) => Ok(None),
+            Err(failure) => Err(failure),
+        };
+        Ok(taken.unwrap_or_else(|failure| {
             tracing::warn!(layer = %layer.digest, error = failure.message, "cannot use the index that `d7y image index` published for this layer; downloading the whole layer");
             None
-        })
+        }))
     }
 
-    async fn take_published(&self, layer: &LayerRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
-        let found = self.origin.published_index(layer, MAX_INDEX_BYTES as u64).await;
-        let sealed = match found.map_err(|error| failure::of_origin(&error)) {
-            Ok(Some(sealed)) => sealed,
-            // A seed without a login is refused the layer too, and looks again with a node's token.
-            Ok(None) | Err(OpenFailure { code: FailureCode::Unauthorized, .. }) => return Ok(None),
-            Err(failure) => return Err(failure),
-        };
+    async fn take_published(&self, layer: &LayerRef, sealed: Vec<u8>) -> Result<Arc<Layer>, OpenFailure> {
         self.metrics.received(Source::origin, sealed.len() as u64);
         let (trust, store) = (self.trust.clone(), self.store.clone());
         let (index, sealed) = on_disk(move || trust.adopt(&sealed)).await?;
@@ -47,6 +58,10 @@ impl OriginReads {
         let staging = stage(&store, &layer.into()).await?;
         let ready = on_disk(move || store.commit(&staging, &index, &sealed)).await?;
         self.metrics.opened(opened::PUBLISHED);
-        Ok(Some(ready))
+        Ok(ready)
     }
+}
+
+fn is_refused<T>(outcome: &Result<T, OpenFailure>) -> bool {
+    outcome.as_ref().is_err_and(|failure| failure.code == FailureCode::Unauthorized)
 }

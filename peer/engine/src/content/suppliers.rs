@@ -105,6 +105,11 @@ impl Suppliers {
         [content.repository(), ""].into_iter().filter_map(until).any(|until| Instant::now() < *until)
     }
 
+    /// True when a node would supply the layer if the registry refused it.
+    pub(super) fn can_supply(&self, layer: &LayerRef) -> bool {
+        self.are_needed(&layer.into()) || self.next(layer, Obstacle::Refused).is_some()
+    }
+
     /// True when a node has ever supplied a blob of the content's repository, which therefore may be private.
     pub fn have_supplied(&self, content: &Content) -> bool {
         self.supplied.has(content.repository())
