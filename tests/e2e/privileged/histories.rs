@@ -20,7 +20,10 @@ fn the_fuse_driver_matches_overlayfs() -> Result<()> {
 fn an_image_that_another_namespace_has_imported_can_be_saved_after_a_pull() -> Result<()> {
     let steps = "Registry(Slow) Load(Cri,Large) Pull(Nerdctl,Large) Load(Nerdctl,Private) \
                  RemoveImage(Nerdctl,Private) Idle Restart(Snapshotter) Settle Save(Ctr,Large) Clear";
-    play([format!("--driver fuse --containerd 2 --shrink 0 --replay {}", steps.replace(' ', "\t"))])
+    play([format!(
+        "--driver fuse --containerd 2 --index none --shrink 0 --replay {}",
+        steps.replace(' ', "\t")
+    )])
 }
 
 /// Plays one history for each pair of containerd's major version and a seed. The second one needs `--full`.

@@ -10,6 +10,7 @@ use super::command::{command, run};
 use super::host::Link;
 use super::lab::Lab;
 use super::node::Node;
+use super::registry::Registry;
 
 /// nerdctl on a node of its own.
 pub struct Converter {
@@ -72,6 +73,15 @@ impl Converter {
         run(nerdctl().args(["push", "--quiet", &to]))?;
         Ok(converted)
     }
+}
+
+/// Publishes the indexes of an image with the seed's key, past the registry's counter. See [`Registry::index_setting`].
+///
+/// # Errors
+/// The command fails.
+pub fn publish_index(lab: &Lab, registry: &Registry, repository: &str, tag: &str) -> Result<()> {
+    let image = Reference { registry: registry.uncounted(), repository: repository.into(), tag: tag.into() };
+    run(d7y_image(lab, "index", &image)?.arg("--key").arg(lab.dir().join("index.key")))
 }
 
 /// `d7y image VERB`, for a registry of the lab.

@@ -95,6 +95,11 @@ impl Registry {
         format!("--set=origin.registries=[{{host: \"{}\", scheme: http}}]", self.name())
     }
 
+    /// The argument that makes a seed use this registry's published indexes.
+    pub fn index_setting(&self) -> String {
+        format!("--set=indexTrust.publishedAt=[{}]", self.name())
+    }
+
     /// Copies an image from an OCI layout, past the counter. Returns the reference for the lab's hosts.
     ///
     /// # Errors

@@ -60,6 +60,7 @@ cargo xtask COMMAND
       --replay STEPS         play the steps that a failure has printed
       --driver erofs|fuse    default each in turn
       --containerd 1|2       default each in turn
+      --index published|none default each in turn
       --programs DIR         test the programs in DIR
   preheats [OPTIONS]         play random preheats, removals and faults, and check the peers' stores after each exit 0 (root)
       --minutes N            start new histories for so long; default one history

@@ -142,7 +142,7 @@ impl Site {
         let sizes = plan.sizes;
         let mut cluster = Cluster::managed(lab, SEED)?;
         let seed_limit = format!("--set=store.limit={}MiB", sizes.seed_limit_mib());
-        cluster.seed.service.restart_with(lab, &[seed_limit])?;
+        cluster.seed.service.restart_with(lab, &[seed_limit, cluster.registry.index_setting()])?;
         let set = |option: &str| ["--set".to_owned(), option.to_owned()];
         let limit = format!("store.limit={}MiB", sizes.node_limit_mib());
         // Nothing comes to a node but what a container reads: something is missing at any time.

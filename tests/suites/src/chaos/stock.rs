@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::walk;
 use d7y_rig::client::Wanted;
+use d7y_rig::convert::publish_index;
 use d7y_rig::image::{Data, Files};
 use d7y_rig::lab::Lab;
 use d7y_rig::registry::Registry;
@@ -77,7 +78,7 @@ const PREHEATED_FILES: u32 = 16;
 pub const STAY: &str = "echo up; exec sleep 86400";
 
 impl Stock {
-    /// Makes and pushes all of them.
+    /// Makes and pushes all of them. Every second one gets a published index, so that the seed reads it in ranges.
     ///
     /// # Errors
     /// The disk's or skopeo's.
@@ -85,7 +86,16 @@ impl Stock {
         let mut series = 0;
         let mut make = |name: &str, script: &str, count: u32, bytes: usize| {
             series += 1;
-            Stocked::push(lab, registry, name, script, Files { count, bytes, series })
+            let image = Stocked::push(lab, registry, name, script, Files { count, bytes, series })?;
+            if series % 2 == 0 {
+                publish_index(
+                    lab,
+                    registry,
+                    &image.wanted.reference.repository,
+                    &image.wanted.reference.tag,
+                )?;
+            }
+            anyhow::Ok(image)
         };
         let mut several = |name: &str, images: u32, files: u32, bytes: usize| {
             (0..images).map(|_| make(name, walk::SCRIPT, files, bytes)).collect::<Result<Vec<_>>>()

@@ -54,6 +54,9 @@ pub struct Options {
     /// containerd's major version [default: each in turn]
     #[arg(long, value_name = "VERSION", value_parser = CONTAINERDS)]
     containerd: Option<String>,
+    /// Whether the images have published indexes [default: each in turn]
+    #[arg(long, value_parser = INDEXES)]
+    index: Option<String>,
     /// Directory with the programs to test [default: those of this tree]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -79,6 +82,7 @@ impl Options {
 }
 
 const DRIVERS: [&str; 2] = ["erofs", "fuse"];
+const INDEXES: [&str; 2] = ["published", "none"];
 const CONTAINERDS: [&str; 2] = ["1", "2"];
 
 /// Plays histories, and prints each difference with the commands that repeat it.
@@ -111,13 +115,14 @@ fn check(places: &Places, options: &Options, seed: u64) -> Result<bool> {
     };
     let (driver, version) =
         (choose(DRIVERS, &options.driver, seed), choose(CONTAINERDS, &options.containerd, seed / 2));
+    let index = choose(INDEXES, &options.index, seed / 4);
     let containerd = match version {
         "1" => Containerd::Packaged,
         _ => places.containerd_2().context("containerd 2.x is missing; run cargo xtask setup")?,
     };
     let programs = options.programs.as_ref().map(|dir| format!(" --programs {}", dir.display()));
     let command = format!(
-        "cargo xtask histories --driver {driver} --containerd {version}{}",
+        "cargo xtask histories --driver {driver} --containerd {version} --index {index}{}",
         programs.unwrap_or_default()
     );
     let (mut history, repeat) = match &options.replay {
@@ -133,7 +138,13 @@ fn check(places: &Places, options: &Options, seed: u64) -> Result<bool> {
     );
     println!("{repeat}");
     let deadline = Duration::from_secs(options.deadline);
-    let setting = Setting { containerd, driver, deadline, prints_steps: options.minutes == 0 };
+    let setting = Setting {
+        containerd,
+        driver,
+        has_indexes: index == INDEXES[0],
+        deadline,
+        prints_steps: options.minutes == 0,
+    };
     let Some(found) = play_in_new_lab(places, &setting, &history)? else { return Ok(true) };
     history.truncate(found.at + 1);
     println!("DIFFERENCE at step {}, {}: {}", found.at + 1, history[found.at], found.details);

@@ -48,6 +48,8 @@ const CAUSES: [&str; 14] = [
 pub struct Setting {
     pub containerd: Containerd,
     pub driver: &'static str,
+    /// The images have published indexes, so that the seed reads them in ranges.
+    pub has_indexes: bool,
     /// The limit for one command, and for the downloads after the faults have ended.
     pub deadline: Duration,
     pub prints_steps: bool,
@@ -91,7 +93,7 @@ impl std::fmt::Display for Kind {
 pub fn play(lab: &Lab, setting: &Setting, history: &[Step]) -> Result<Option<Difference>> {
     let nerdctl = Nerdctl::new(lab.places.nerdctl().context("nerdctl is missing; run cargo xtask setup")?);
     let stock = Stock::build(lab)?;
-    let site = Site::start(lab, &stock, &setting.containerd, setting.driver)?;
+    let site = Site::start(lab, &stock, &setting.containerd, setting.driver, setting.has_indexes)?;
     let (registry, second) = (site.cluster.registry.name(), Second::start(lab)?);
     let shared = Shared { lab, stock: &stock, nerdctl, registry, second, deadline: setting.deadline };
     let mut player = Player {

@@ -14,6 +14,7 @@ use super::stock::{Stock, TAG};
 use d7y_rig::client::PAUSE;
 use d7y_rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_rig::command::run;
+use d7y_rig::convert::publish_index;
 use d7y_rig::counter::{Answer, Asked};
 use d7y_rig::disk::Disk;
 use d7y_rig::host::Link;
@@ -39,12 +40,23 @@ pub struct Site<'a> {
     pub lazy: D7yNode,
     pub plain: Node,
     disks: [Disk; 2],
+    has_indexes: bool,
     faults: Faults,
 }
 
 impl<'a> Site<'a> {
-    pub fn start(lab: &'a Lab, stock: &Stock, containerd: &Containerd, driver: &str) -> Result<Self> {
-        let cluster = Cluster::start(lab, Link(None))?;
+    pub fn start(
+        lab: &'a Lab,
+        stock: &Stock,
+        containerd: &Containerd,
+        driver: &str,
+        has_indexes: bool,
+    ) -> Result<Self> {
+        let mut cluster = Cluster::start(lab, Link(None))?;
+        if has_indexes {
+            cluster.seed.service.restart_with(lab, &[cluster.registry.index_setting()])?;
+            cluster.seed.wait_connected()?;
+        }
         cluster.registry.push(&stock.pause.layout, PAUSE.1, PAUSE.0)?;
         let disks = [Disk::mount(lab, "lazy")?, Disk::mount(lab, "plain")?];
         let extra = Extra {
@@ -55,7 +67,7 @@ impl<'a> Site<'a> {
         };
         let lazy = cluster.node(lab, "lazy", Link(None), &extra)?;
         let plain = Node::plain(lab, lab.host("plain", Link(None))?, containerd, cluster.registry.host())?;
-        let mut site = Self { lab, cluster, lazy, plain, disks, faults: Faults::default() };
+        let mut site = Self { lab, cluster, lazy, plain, disks, has_indexes, faults: Faults::default() };
         let model = Model::default();
         Name::PUBLISHED.into_iter().try_for_each(|name| site.publish(stock, &model, name))?;
         site.impose(model.faults, &model.deleted)?;
@@ -64,7 +76,9 @@ impl<'a> Site<'a> {
 
     /// Points a tag at the version that the model has for it.
     pub fn publish(&self, stock: &Stock, model: &Model, name: Name) -> Result<()> {
-        self.cluster.registry.push_as(stock.image(model.published(name)), &name.repository(), TAG).map(drop)
+        let (registry, repository) = (&self.cluster.registry, name.repository());
+        registry.push_as(stock.image(model.published(name)), &repository, TAG)?;
+        if self.has_indexes { publish_index(self.lab, registry, &repository, TAG) } else { Ok(()) }
     }
 
     /// Makes these the faults that are in force.
