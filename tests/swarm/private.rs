@@ -228,6 +228,7 @@ async fn a_refused_lookup_of_a_published_index_is_repeated_once_the_layer_is_ope
     let (reference, host) = (layer.push(&registry), registry.host());
     let looks = seed_with(move |config| config.index_trust.published_at = vec![host.clone()]);
     let seed = cluster.start_with("seed", &[], looks).await;
+    registry.add_manifest(&reference.repository, &format!("d7y-{}", reference.task().to_hex()), "{}");
     registry.manifests_then([Turn::status(403)]);
     seed.client.open_layer(&reference, SOON).await.unwrap();
     assert_eq!(registry.seen().iter().filter(|seen| seen.target.contains("/manifests/d7y-")).count(), 2);

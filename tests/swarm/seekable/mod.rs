@@ -146,7 +146,9 @@ async fn wrong_bytes_of_a_registry_reach_nobody_and_a_blob_that_is_gone_is_said(
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let image = builder.push(&registry, "app", files(0..40, 100_000), "--type tar-rafs --compressor none");
     let node = cluster.start_lazy("node", &[]).await;
-    registry.then([Turn::Flip(2000), Turn::Serve, Turn::Flip(10), Turn::status(503)]);
+    // Each read of the bootstrap is two requests, one of which checks that ranges work.
+    registry.then([Turn::Flip(2000), Turn::Flip(2000), Turn::Serve, Turn::Serve]);
+    registry.then([Turn::Flip(10), Turn::status(503)]);
     image.read(&node, [0]).await.unwrap();
     node.assert_metric("d7y_peer_rejected_chunks_total", 1.0).await;
     registry.always(Turn::status(404));

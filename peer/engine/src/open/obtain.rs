@@ -189,8 +189,9 @@ impl Opener {
                 Err(NotReceived::Refused(refusal @ Refusal::Failed(OpenFailure { code, .. })))
                     if terms.grant.is_none() && self.access.may_help(content, code) =>
                 {
-                    terms.grant = Some(self.access.grant_for(parent, content).await.ok_or(refusal)?);
-                    if code == FailureCode::Unauthorized && self.access.asks_for_tickets() {
+                    let grant =
+                        terms.grant.insert(self.access.grant_for(parent, content).await.ok_or(refusal)?);
+                    if !grant.authorization.is_empty() && self.access.asks_for_tickets() {
                         self.read_key_early(content);
                     }
                 }
@@ -199,7 +200,7 @@ impl Opener {
         }
     }
 
-    /// A seed that was refused a layer will want a ticket for it. The key is read while the seed opens the layer, and then remembered.
+    /// A seed that needs a token for a layer will want a ticket for it. The key is read while the seed opens the layer, and then remembered.
     fn read_key_early(&self, content: &Content) {
         let (access, content) = (self.access.clone(), content.clone());
         let read = async move { drop(access.key_by(&content, KeyKind::of(&content)[0]).await) };
