@@ -1,7 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
-use d7y_types::rendezvous::mix;
 use d7y_types::{Lane, Moment, Role};
 
 use crate::Bits;
@@ -193,9 +192,15 @@ impl Pieces {
         u64::from(self.frame_bytes[piece as usize]).max(MIN_WEIGHT_BYTES)
     }
 
-    /// The position at which the search in a parent's pieces begins.
+    /// The position at which the search in a parent's pieces begins. The step has no common divisor with the number of pieces, so each
+    /// parent has a position of its own.
     fn first_position(&self, parent: ParentId) -> u32 {
-        (mix(self.rotation ^ u64::from(parent.0)) % u64::from(self.len().max(1))) as u32
+        fn divisor(one: u64, other: u64) -> u64 {
+            if other == 0 { one } else { divisor(other, one % other) }
+        }
+        let len = u64::from(self.len().max(1));
+        let step = ((self.rotation >> 32) % len..).find(|step| divisor(*step, len) == 1).unwrap_or(1);
+        ((self.rotation % len + u64::from(parent.0) * step) % len) as u32
     }
 
     pub fn is_complete(&self) -> bool {
