@@ -248,12 +248,15 @@ impl Player<'_> {
                 ensure!(image["present"] == 1.0, "{} is present to {}", image["reference"], image["present"]);
             }
             let blobs = self.lazy.ctr(Namespace::User, &["content", "ls", "-q"])?;
+            // containerd also lists the links that stand for blobs which have not arrived.
+            let store = self.site.lazy.node.host.dir.join("containerd/root/io.containerd.content.v1.content");
+            let is_link = |digest: &str| store.join("blobs").join(digest.replace(':', "/")).is_symlink();
             for ((_, name), held) in
                 model.images.iter().filter(|((namespace, _), _)| *namespace == Namespace::User)
             {
                 let mut layers = self.shared.stock.image(held.version).layers.iter();
                 ensure!(
-                    layers.all(|(digest, _)| blobs.contains(digest)),
+                    layers.all(|(digest, _)| blobs.contains(digest) && !is_link(digest)),
                     "containerd lacks blobs of {name:?}"
                 );
             }
