@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::policy::{READ_AHEAD_FIRST, READ_AHEAD_MOST, RUNS_PER_FILE, SEQUENTIAL_GAP};
+use crate::policy::{READ_AHEAD_FIRST, READ_AHEAD_MOST, SEQUENTIAL_GAP, SEQUENTIAL_RUNS};
 
 /// The latest runs of reads, newest first.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl SequentialRuns {
 
     /// Notes the read-ahead that followed [`Self::take_next`], and the count that it returned.
     pub fn put(&mut self, ahead: Range<u32>, count: u32) {
-        self.0.truncate(RUNS_PER_FILE - 1);
+        self.0.truncate(SEQUENTIAL_RUNS - 1);
         self.0.push_front(SequentialRun { ahead, count });
     }
 }

@@ -10,6 +10,8 @@ pub(crate) const READ_AHEAD_MOST: u32 = 64;
 pub(crate) const ORDINARY_FRAME_BYTES: u64 = 32 << 10;
 /// A demand this little ahead of the last one still counts as sequential: the kernel skips what it has cached.
 pub(crate) const SEQUENTIAL_GAP: u32 = 8;
+/// Sequential readers of one task that have their own read-ahead, such as the threads of a model loader.
+pub(crate) const SEQUENTIAL_RUNS: usize = 8;
 
 /// On a fast link, a miss fetches the aligned group of this many chunks. A start of TensorFlow touches 5,900 chunks, scattered over its
 /// libraries. Replayed with groups of 16 it waits for 530 of them, and fetches 1.4 times as many. Several misses in one group
@@ -39,7 +41,6 @@ pub(crate) const RUN_SLACK_BYTES: u64 = 8 << 20;
 /// pieces for each of them.
 pub(crate) const AHEAD_FACTOR: u64 = 8;
 pub(crate) const MOST_AHEAD_BYTES: u64 = 48 << 20;
-/// The sequential runs that are remembered of one task, such as those of a model loader's threads. Each has its own read-ahead.
+/// The runs that are remembered of one file, for loaders with several threads, and of all files.
 pub(crate) const RUNS_PER_FILE: usize = 16;
-/// The runs that are remembered of all files together.
 pub(crate) const MOST_RUNS: usize = 1024;
