@@ -3,8 +3,8 @@
 //! A set bit is believed as long as the machine is up; frames are hashed whenever they are decoded, devices are mounted
 //! and hashed by nobody. So one layer after the other is read from its disk and compared: its small files with what this
 //! process knows, its chunks and frames with the index. Corrupt data is repaired in place, from the chunk's own frame,
-//! with its bit still set: the device may be mounted, and whoever reads a mounted file cannot be held back. What
-//! cannot be mended here loses its bit and is the caller's to fetch.
+//! with its bit still set: the device may be mounted, and reads of a mounted file cannot be paused. A chunk that
+//! cannot be repaired here loses its bit, and the caller downloads it again.
 
 use std::borrow::Cow;
 use std::fs;

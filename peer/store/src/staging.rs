@@ -25,7 +25,7 @@ mod write;
 const PROVEN: &str = "proven";
 pub(crate) const REFERENCE: &str = "reference.json";
 
-/// A task whose index is not known yet: uncompressed pieces arrive in device order while somebody reads it.
+/// A task whose index is not known yet: uncompressed pieces arrive in device order while a peer downloads it from the origin.
 ///
 /// Nothing of it is readable. When the index comes, the pieces that it confirms are taken over. Of a layer the files go away
 /// with this. A file may take hours, and be had from one place after the other: what is proven of it stays, also over a restart,

@@ -47,7 +47,8 @@ impl Undecided {
         Ok(Self(socket.as_fd().try_clone_to_owned()?))
     }
 
-    /// Somebody may wait for what comes next. One that opens a task keeps the kernel's buffer, which grows with the way: all of it is wanted.
+    /// Limits the unsent bytes, so that an urgent read does not queue behind them. A connection that opens a task needs all of its
+    /// data, so it keeps the kernel's default buffer.
     pub fn for_readers(self) -> std::io::Result<()> {
         socket2::SockRef::from(&self.0).set_tcp_notsent_lowat(UNSENT_BYTES)
     }
