@@ -13,6 +13,7 @@ pub mod daemon;
 mod descriptors;
 pub mod durable;
 pub mod heap;
+pub mod http_client;
 pub mod listen;
 pub mod metrics;
 pub mod notify;

@@ -5,7 +5,6 @@
 mod error;
 pub mod marks;
 mod quantity;
-mod response;
 mod watch;
 
 use std::io;
@@ -13,16 +12,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use d7y_chassis::Backoff;
-use d7y_identity::{Component, connect_to_web};
+use d7y_chassis::http_client::{self, Response};
+use d7y_identity::{Component, Stream, connect_to_web};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub use error::Error;
 pub use quantity::thousandths;
-use response::Response;
 pub use watch::Watch;
 
 /// The directory in which the kubelet puts a pod's `token` and `ca.crt`.
@@ -208,13 +206,11 @@ impl Client {
         let token = std::fs::read_to_string(&token).map_err(|error| Error::Token(token.clone(), error))?;
         let exchange = async {
             let dial = || TcpStream::connect((self.host.as_str(), self.port));
-            let mut stream = connect_to_web(&self.host, Component::Manager, Some(&authority), dial).await?;
-            stream.write_all(request.text(&self.host, token.trim()).as_bytes()).await?;
-            stream.flush().await?;
-            Response::read_head(stream).await
+            let stream = connect_to_web(&self.host, Component::Manager, Some(&authority), dial).await?;
+            request.send(stream, &self.host, token.trim()).await
         };
         let response = exchange.await.map_err(Error::Unreachable)?;
-        match response.code() {
+        match response.status() {
             200..300 => Ok(response),
             code => {
                 let body = read_json(response).await;
@@ -232,17 +228,14 @@ impl<'a> Request<'a> {
         Self { method: "GET", path, accept: JSON, body: None }
     }
 
-    fn text(self, host: &str, token: &str) -> String {
+    async fn send(self, stream: Stream, host: &str, token: &str) -> io::Result<Response> {
         let Self { method, path, accept, body } = self;
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        let content = body.map_or("\r\n".to_owned(), |(media_type, body)| {
-            let body = body.to_string();
-            format!("Content-Type: {media_type}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
-        });
-        format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nUser-Agent: d7y\r\nAccept: {accept}\r\n\
-             Authorization: Bearer {token}\r\n{content}"
-        )
+        let (login, json) = (format!("Bearer {token}"), body.map(|(_, content)| content.to_string()));
+        let mut headers = vec![("Accept", accept), ("Authorization", login.as_str())];
+        headers.extend(body.map(|(media_type, _)| ("Content-Type", media_type)));
+        let request = http_client::Request { method, path, headers: &headers, json: json.as_deref() };
+        request.send(stream, &host).await
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::io;
 
+use d7y_chassis::http_client::Response;
 use serde_json::Value;
 
 use crate::error::Error;
-use crate::response::Response;
 
 /// etcd stores objects of up to 1.5 MiB, and their JSON is larger.
 const MAX_EVENT_BYTES: usize = 4 << 20;

@@ -159,6 +159,11 @@ impl Place {
         connected.context("the connection timed out").flatten().map(drop).with_context(|| self.unreachable())
     }
 
+    /// The value of the header `Host`. Some proxies find no route for a name with the default port.
+    fn host_header(&self) -> &str {
+        self.address.strip_suffix(if self.is_encrypted { ":443" } else { ":80" }).unwrap_or(&self.address)
+    }
+
     fn unreachable(&self) -> String {
         match self.address.strip_suffix(GRPC_PORT) {
             Some(host) => {
@@ -263,20 +268,23 @@ impl Api {
                     headers: &[("Authorization", authorization)],
                     json: body.as_deref(),
                 };
-                let sent = http::send_over(manager.connect(authority.as_deref()), &manager.address, &request);
+                let sent =
+                    http::send_over(manager.connect(authority.as_deref()), manager.host_header(), &request);
                 sent.await.with_context(|| manager.unreachable())?
             }
         };
         let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
+        let is_page = answer.body.trim_start().starts_with('<');
         match (answer.status, body["message"].as_str(), self) {
+            (status, None, Self::Direct { manager, .. }) if status != 200 || is_page => bail!(
+                "the server at {manager} answered with status {status}, but not as a manager does; check the address and its \
+                 scheme, and that any Ingress or proxy reaches the manager"
+            ),
             (200, ..) if body.is_null() && (method == "GET" || !answer.body.is_empty()) => {
                 bail!("the manager's response is incomplete")
             }
             (200, ..) => Ok(body),
             (status, Some(message), _) => Err(Refused { status, message: message.to_owned() }.into()),
-            (status, None, Self::Direct { manager, .. }) => {
-                bail!("the manager at {manager} answered with status {status}")
-            }
             (status, None, _) => bail!("the Kubernetes API answered with status {status}"),
         }
     }
@@ -285,6 +293,20 @@ impl Api {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn host_header_has_no_default_port() {
+        for (written, host) in [
+            ("https://d7y.example", "d7y.example"),
+            ("d7y.example:443", "d7y.example"),
+            ("http://d7y.example", "d7y.example"),
+            ("http://d7y.example:443", "d7y.example:443"),
+            ("d7y.example", "d7y.example:8080"),
+            ("https://[::1]", "[::1]"),
+        ] {
+            assert_eq!(Place::parse(written).host_header(), host, "{written}");
+        }
+    }
 
     #[test]
     fn one_manager_has_one_name_however_it_is_written() {

@@ -7,6 +7,7 @@ mod daemons;
 mod doctor;
 mod get;
 mod image;
+mod ingress;
 mod installed;
 mod mirror;
 mod pipes;
