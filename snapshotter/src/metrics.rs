@@ -19,6 +19,9 @@ const MISS_BUCKETS: [f64; 14] =
 /// From a small image to one with millions of files, in seconds.
 const MERGE_BUCKETS: [f64; 7] = [0.01, 0.05, 0.1, 0.2, 0.5, 2.0, 10.0];
 
+/// The variants of [`d7y_volume::Reason`], and the three failures that the driver itself finds.
+const VOLUME_FAILURES: &str = "Denied NotFound RateLimited TimedOut Endpoint Store Selection Unversioned Changed Killed Other Invalid Dead Silent";
+
 /// What the snapshotter counts; clones count together.
 #[derive(Debug, Clone)]
 pub struct Metrics {
@@ -33,6 +36,9 @@ pub struct Metrics {
     vm_containers: Family<RootfsLabels, Counter>,
     vm_fallbacks: Family<FallbackLabels, Counter>,
     disk_merge_seconds: Histogram,
+    volumes: Gauge,
+    volume_mounts: Counter,
+    volume_failures: Family<VolumeLabels, Counter>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -130,6 +136,17 @@ pub enum FallbackReason {
     Failed,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct VolumeLabels {
+    reason: String,
+}
+
+impl Labels for VolumeLabels {
+    fn sets() -> Vec<Self> {
+        VOLUME_FAILURES.split(' ').map(|reason| Self { reason: reason.to_owned() }).collect()
+    }
+}
+
 impl Labels for RootfsLabels {
     fn sets() -> Vec<Self> {
         [Rootfs::Share, Rootfs::Disk, Rootfs::LayerDisk].map(|rootfs| Self { rootfs }).into()
@@ -197,6 +214,9 @@ impl Metrics {
             vm_containers: Family::default(),
             vm_fallbacks: Family::default(),
             disk_merge_seconds: Histogram::new(MERGE_BUCKETS),
+            volumes: Gauge::default(),
+            volume_mounts: Counter::default(),
+            volume_failures: Family::default(),
         }
     }
 
@@ -245,6 +265,29 @@ impl Metrics {
             "Time to merge an image's layers into one disk for virtual machines",
             self.disk_merge_seconds.clone(),
         );
+        registry.register("volumes", "Model volumes on this node, counted every 10 s", self.volumes.clone());
+        registry.register(
+            "volume_mounts",
+            "Model volumes mounted for a pod, including replacements of a failed mount",
+            self.volume_mounts.clone(),
+        );
+        registry.register_family(
+            "volume_failures",
+            "Failures of model volumes; a lasting one counts at each request of the kubelet, and every 10 s once its pod has started",
+            &self.volume_failures,
+        );
+    }
+
+    pub fn set_volumes(&self, count: usize) {
+        self.volumes.set(count as i64);
+    }
+
+    pub fn volume_mounted(&self) {
+        self.volume_mounts.inc();
+    }
+
+    pub fn volume_failed(&self, reason: String) {
+        self.volume_failures.get_or_create(&VolumeLabels { reason }).inc();
     }
 
     pub fn attached(&self, rootfs: Rootfs) {

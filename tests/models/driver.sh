@@ -25,6 +25,9 @@ publish() {
 
 unpublish() { python3 "$HERE/csi.py" "$DRIVER" unpublish "$HOME/pods/$1/mount" && is ! -e "pods/$1/mount"; }
 
+# measured SERIES: prints the value of d7y_snapshotter_SERIES.
+measured() { curl -s 127.0.0.1:4004/metrics | awk -v name="d7y_snapshotter_$1" '$1 == name {print $2}'; }
+
 # start_agent: the pods' Events are then in the file `events`.
 start_agent() {
     python3 "$HERE/agent.py" 2>agent.log &

@@ -31,6 +31,7 @@ is -z "$(grep -e --header events || true)"
 # A Secret that has become invalid does not fail a volume that works.
 publish gated source=hf://org/gated +token=hf_new
 await grep '^gated VolumeFailing .*no valid HF_TOKEN' events
+is "$(measured 'volume_failures_total{reason="Invalid"}')" = 1
 unpublish rotated; unpublish gated
 
 # The branch moves, and the object is overwritten.

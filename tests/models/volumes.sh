@@ -24,6 +24,7 @@ hurry seed
 await shows '100 % .* team/a +complete after'
 is "$(received seed origin)" -lt $((33 << 20))
 has_files a org/open
+is "$(measured volume_mounts_total)" = 2
 d7y why a | grep -q 'The volume hf://org/open of team/a delayed the start by'
 refused Read-only touch pods/b/mount/new
 
@@ -34,6 +35,8 @@ has_files gated org/gated
 refused '401 Unauthorized.*no nodePublishSecretRef' publish none source=hf://org/gated
 refused 'is selected; check the attributes include and exclude' publish none source=hf://org/open include='*.pt'
 refused '401 Unauthorized' publish none source=hf://org/gated +HF_TOKEN=hf_wrong
+is "$(measured 'volume_failures_total{reason="Denied"}')" = 2
+is "$(measured 'volume_failures_total{reason="Selection"}')" = 1
 publish other source=hf://org/gated +HF_TOKEN=hf_other include='*.bin' exclude=model-2.bin
 is "$(ls pods/other/mount)" = model-1.bin
 echo hf_other >repos/tokens
@@ -73,6 +76,7 @@ for victim in 1 2 1; do
 done
 await has_both
 await shows '100 % .* team/b'
+is "$(measured volumes)" = 2
 unpublish a
 publish b source=hf://org/open
 cached() { at one task ls | grep -q 'hf://org/open/model-1.bin'; }

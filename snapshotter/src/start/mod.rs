@@ -92,7 +92,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     metrics::serve_views(&tasks, observability, Arc::new(registry), health.clone(), views);
     inform_peer(&parts, reporter, session, health);
     if !config.volumes.kubelet_directories.is_empty() {
-        supervise(&tasks, "model volumes", volumes::serve(config.clone()));
+        supervise(&tasks, "model volumes", volumes::serve(config.clone(), parts.metrics.clone()));
     }
     let denied = containers.denied();
     serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images));

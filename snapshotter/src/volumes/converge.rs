@@ -112,6 +112,18 @@ pub enum Problem {
     },
 }
 
+impl Problem {
+    /// The label of the failures' metric. Returns `None` if the pod only waits for a download.
+    pub fn reason(&self) -> Option<String> {
+        match self {
+            Self::Mount(failure) | Self::Download(failure) => Some(format!("{:?}", failure.reason)),
+            Self::Invalid(_) => Some("Invalid".to_owned()),
+            Self::Dead | Self::Silent => Some(format!("{self:?}")),
+            Self::Incomplete { .. } | Self::TooSlowForProbes { .. } => None,
+        }
+    }
+}
+
 /// An Event for the pod.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Notice {

@@ -22,6 +22,7 @@ use super::record::{Pins, Records};
 use super::request::MountRequest;
 use crate::config::Config;
 use crate::daemon::DAEMON;
+use crate::metrics::Metrics;
 
 /// The kubelet sends the socket's escaped path as the HTTP authority. That is valid only as a user name, so the name has an `@`.
 const SOCKET: &str = "plugins_registry/d7y.io@csi.sock";
@@ -41,9 +42,9 @@ struct Driver {
 }
 
 /// Serves the kubelet, and checks the volumes. It never returns. When it is dropped, the kubelet forgets the driver.
-pub(crate) async fn serve(config: Config) {
+pub(crate) async fn serve(config: Config, metrics: Metrics) {
     let _claim = lock(&config.run_directory.join(CLAIM_LOCK)).await;
-    drive(&config).await;
+    drive(&config, metrics).await;
 }
 
 /// Does the same in place of a snapshotter that does not start, because the kubelet cannot delete a pod without the driver.
@@ -58,14 +59,14 @@ pub async fn stand_in(config: &Config) {
     tokio::select! {
         biased;
         () = claimed => {}
-        () = drive(config) => {}
+        () = drive(config, Metrics::new()) => {}
     }
 }
 
-async fn drive(config: &Config) {
+async fn drive(config: &Config, metrics: Metrics) {
     let _lock = lock(&config.run_directory.join(DRIVER_LOCK)).await;
-    let publisher =
-        Arc::new(Publisher::new(Records::new(&config.run_directory), Pins::new(&config.root_directory)));
+    let (records, pins) = (Records::new(&config.run_directory), Pins::new(&config.root_directory));
+    let publisher = Arc::new(Publisher::new(records, pins, metrics));
     let driver = |socket| Driver {
         publisher: publisher.clone(),
         identity_agent: config.volumes.pod_identity_agent.clone(),

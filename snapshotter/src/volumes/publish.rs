@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::converge::{ANSWER_WITHIN, CHECK_EVERY, Converger, Facts, Mount, Problem, Step};
+use super::converge::{ANSWER_WITHIN, CHECK_EVERY, Converger, Facts, Mount, Notice, Problem, Step};
 use super::events::Events;
 use super::process;
 use super::quota::Quota;
@@ -20,6 +20,7 @@ use super::record::{Pins, Record, Records, unless_missing};
 use super::request::MountRequest;
 use super::wording::{MAX_SOURCE_CHARS, Subject, shortened};
 use crate::agent;
+use crate::metrics::Metrics;
 
 /// The interval at which a call tells a running check to stop.
 const INTERRUPT_EVERY: Duration = Duration::from_millis(50);
@@ -31,6 +32,7 @@ pub(super) struct Publisher {
     pins: Pins,
     quota: Quota,
     events: Events,
+    metrics: Metrics,
     slots: parking_lot::Mutex<HashMap<PathBuf, Arc<Slot>>>,
     began: Instant,
 }
@@ -50,9 +52,9 @@ struct Volume {
 }
 
 impl Publisher {
-    pub fn new(records: Records, pins: Pins) -> Self {
+    pub fn new(records: Records, pins: Pins, metrics: Metrics) -> Self {
         let (quota, events, slots) = Default::default();
-        Self { records, pins, quota, events, slots, began: Instant::now() }
+        Self { records, pins, quota, events, metrics, slots, began: Instant::now() }
     }
 
     /// The error is for the pod's Event.
@@ -85,6 +87,7 @@ impl Publisher {
             loop {
                 while checks.try_join_next().is_some() {}
                 let targets: Vec<_> = self.records.all().into_iter().map(|record| record.target).collect();
+                self.metrics.set_volumes(targets.len());
                 self.slots
                     .lock()
                     .retain(|target, slot| Arc::strong_count(slot) > 1 || targets.contains(target));
@@ -125,20 +128,32 @@ impl Publisher {
                 record.stale_sub_paths().iter().for_each(|path| drop(mounts::unmount_lazy(path)));
             }
             for notice in volume.converger.take_notices() {
+                if let Notice::Failing(problem) = &notice {
+                    self.count(problem);
+                }
                 self.events.add(&record, volume.subject(&record.source, facts.is_pinned), &notice);
             }
             match step {
-                Step::Done(result) => return result,
+                // A published volume's problem was counted with its notice.
+                Step::Done(result) if facts.is_published => return result,
+                Step::Done(result) => return result.inspect_err(|problem| self.count(problem)),
                 Step::Publish => self
                     .records
                     .save(&Record { published_ms: Some(now_ms()), ..record })
-                    .map_err(|error| Problem::Mount(process::failed(error)))?,
+                    .map_err(|error| Problem::Mount(process::failed(error)))
+                    .inspect_err(|problem| self.count(problem))?,
                 step => {
                     if let Err(error) = self.carry_out(step, (&facts, record), volume, deadline).await {
                         tracing::warn!(%error, target = %target.display(), "failed to update a model volume");
                     }
                 }
             }
+        }
+    }
+
+    fn count(&self, problem: &Problem) {
+        if let Some(reason) = problem.reason() {
+            self.metrics.volume_failed(reason);
         }
     }
 
@@ -210,6 +225,7 @@ impl Publisher {
             Request { access: request.access.clone(), pin: self.pins.of(&record.target), is_in_use };
         let mounting = timeout_at(deadline, process::mount(&request, &record.target, &others));
         mounting.await.map_err(|_| Failure::new(Reason::TimedOut, "timed out listing its files"))??;
+        self.metrics.volume_mounted();
         record.mounted_ms.get_or_insert_with(now_ms);
         self.records.save(&record).map_err(process::failed)
     }

@@ -92,3 +92,21 @@ fn failing_mount_of_0_3_0_is_not_replaced() {
         assert_eq!(converger.next(&facts, REPLACE_PAUSE), expected, "a check: {is_pinned} {socket:?}");
     }
 }
+
+#[test]
+fn failures_have_a_known_reason_and_waits_have_none() {
+    let metrics = crate::metrics::described();
+    let failures = metrics.iter().find(|it| it.name == "d7y_snapshotter_volume_failures_total").unwrap();
+    for (problem, expected) in [
+        (Problem::Invalid("no key".into()), Some("Invalid")),
+        (Problem::Mount(Failure::new(Reason::Denied, "401")), Some("Denied")),
+        (Problem::Download(Failure::new(Reason::RateLimited, "429")), Some("RateLimited")),
+        (Problem::Dead, Some("Dead")),
+        (Problem::Silent, Some("Silent")),
+        (Problem::Incomplete { present_bytes: 1, bytes: 2 }, None),
+        (Problem::TooSlowForProbes { missing_bytes: 1 }, None),
+    ] {
+        assert_eq!(problem.reason().as_deref(), expected);
+        assert!(problem.reason().is_none_or(|reason| failures.labels[0].values.contains(&reason)));
+    }
+}
