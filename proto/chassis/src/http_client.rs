@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// The limit for a response's head. Proxies add some kilobytes of cookies at most.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
+#[derive(Clone, Copy)]
 pub struct Request<'a> {
     pub method: &'a str,
     pub path: &'a str,
@@ -28,7 +29,11 @@ pub struct Response {
     _connection: AbortOnDropHandle<hyper::Result<()>>,
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
+    pub const fn get(path: &'a str) -> Self {
+        Self { method: "GET", path, headers: &[], json: None }
+    }
+
     /// Returns when the response's head has arrived. `host` is the value of the header `Host`.
     pub async fn send<S>(&self, stream: S, host: &str) -> io::Result<Response>
     where
@@ -37,15 +42,12 @@ impl Request<'_> {
         let request = self.build(host).map_err(|error| {
             io::Error::other(format!("the request's address or token has an invalid character ({error})"))
         })?;
-        let mut options = http1::Builder::new();
-        options.title_case_headers(true).max_buf_size(MAX_HEAD_BYTES);
+        let options = http1::Builder::new().title_case_headers(true).max_buf_size(MAX_HEAD_BYTES).clone();
         let handshake = options.handshake::<_, String>(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(explained)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        Ok(Response {
-            inner: sender.send_request(request).await.map_err(explained)?,
-            _connection: connection,
-        })
+        let inner = sender.send_request(request).await.map_err(explained)?;
+        Ok(Response { inner, _connection: connection })
     }
 
     fn build(&self, host: &str) -> http::Result<http::Request<String>> {
@@ -83,11 +85,8 @@ impl Response {
 
 /// hyper's own message leaves out the cause.
 fn explained(error: hyper::Error) -> io::Error {
-    io::Error::other(match error.source() {
-        _ if error.is_parse() => format!("its response is not HTTP ({error})"),
-        Some(cause) => format!("its response is incomplete ({cause})"),
-        None => format!("its response is incomplete ({error})"),
-    })
+    let problem = if error.is_parse() { "not HTTP" } else { "incomplete" };
+    io::Error::other(format!("its response is {problem} ({})", error.source().unwrap_or(&error)))
 }
 
 #[cfg(test)]
@@ -96,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    const GET: Request<'static> = Request { method: "GET", path: "/a?b", headers: &[], json: None };
+    const GET: Request<'static> = Request::get("/a?b");
 
     /// Returns the bytes that the server has received, and the status and body that the client has read.
     async fn exchange(request: &Request<'_>, reply: &str) -> (String, io::Result<String>) {

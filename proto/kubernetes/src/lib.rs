@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use d7y_chassis::Backoff;
-use d7y_chassis::http_client::{self, Response};
-use d7y_identity::{Component, Stream, connect_to_web};
+use d7y_chassis::http_client::{Request, Response};
+use d7y_identity::{Component, connect_to_web};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -62,15 +62,6 @@ pub enum Patch {
     Strategic,
 }
 
-#[derive(Clone, Copy)]
-struct Request<'a> {
-    method: &'a str,
-    path: &'a str,
-    accept: &'a str,
-    /// The media type and the content.
-    body: Option<(&'a str, &'a Value)>,
-}
-
 impl Client {
     /// Finds the API server in the environment. `account` is usually [`SERVICE_ACCOUNT`].
     pub fn from_environment(account: &Path) -> Result<Self, Error> {
@@ -113,8 +104,7 @@ impl Client {
 
     /// Returns `None` if an object with this name exists already.
     pub async fn create(&self, collection: &str, object: &Value) -> Result<Option<Value>, Error> {
-        let request = Request { method: "POST", body: Some((JSON, object)), ..Request::get(collection) };
-        unless(409, self.send(request).await)
+        unless(409, self.change("POST", collection, JSON, object).await)
     }
 
     pub async fn patch(&self, path: &str, format: Patch, patch: &Value) -> Result<Value, Error> {
@@ -122,7 +112,7 @@ impl Client {
             Patch::Json => "application/json-patch+json",
             Patch::Strategic => "application/strategic-merge-patch+json",
         };
-        self.send(Request { method: "PATCH", body: Some((media_type, patch)), ..Request::get(path) }).await
+        self.change("PATCH", path, media_type, patch).await
     }
 
     /// Deletes an object of the collection, unless it has changed or gone since it was read.
@@ -132,8 +122,7 @@ impl Client {
         let options = json!({
             "preconditions": { "uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"] },
         });
-        let request = Request { method: "DELETE", body: Some((JSON, &options)), ..Request::get(&path) };
-        unless(409, unless(404, self.send(request).await)).map(drop)
+        unless(409, unless(404, self.change("DELETE", &path, JSON, &options).await)).map(drop)
     }
 
     /// Returns true if the named object satisfies `test`. Otherwise waits for its next change, for two minutes at most.
@@ -171,7 +160,8 @@ impl Client {
         let (mut all, mut next) = (Vec::new(), String::new());
         loop {
             let path = format!("{collection}?limit={PAGE}&labelSelector={labels}&continue={next}");
-            let mut page = self.send(Request { accept, ..Request::get(&path) }).await?;
+            let mut page =
+                self.send(Request { headers: &[("Accept", accept)], ..Request::get(&path) }).await?;
             if let Some(items) = page["items"].as_array_mut() {
                 all.extend(items.drain(..).map(&read));
             }
@@ -180,6 +170,11 @@ impl Client {
                 Some(token) => next = utf8_percent_encode(token, NON_ALPHANUMERIC).to_string(),
             }
         }
+    }
+
+    async fn change(&self, method: &str, path: &str, kind: &str, body: &Value) -> Result<Value, Error> {
+        let (headers, json) = ([("Content-Type", kind)], body.to_string());
+        self.send(Request { method, path, headers: &headers, json: Some(json.as_str()) }).await
     }
 
     async fn send(&self, request: Request<'_>) -> Result<Value, Error> {
@@ -204,10 +199,13 @@ impl Client {
         let [token, authority] = ["token", "ca.crt"].map(|file| self.account.join(file));
         // The kubelet renews the token, so it is read for each request.
         let token = std::fs::read_to_string(&token).map_err(|error| Error::Token(token.clone(), error))?;
+        let login = format!("Bearer {}", token.trim());
+        let headers = [request.headers, &[("Authorization", login.as_str())]].concat();
+        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         let exchange = async {
             let dial = || TcpStream::connect((self.host.as_str(), self.port));
             let stream = connect_to_web(&self.host, Component::Manager, Some(&authority), dial).await?;
-            request.send(stream, &self.host, token.trim()).await
+            Request { headers: &headers, ..request }.send(stream, &host).await
         };
         let response = exchange.await.map_err(Error::Unreachable)?;
         match response.status() {
@@ -220,22 +218,6 @@ impl Client {
                 })
             }
         }
-    }
-}
-
-impl<'a> Request<'a> {
-    fn get(path: &'a str) -> Self {
-        Self { method: "GET", path, accept: JSON, body: None }
-    }
-
-    async fn send(self, stream: Stream, host: &str, token: &str) -> io::Result<Response> {
-        let Self { method, path, accept, body } = self;
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        let (login, json) = (format!("Bearer {token}"), body.map(|(_, content)| content.to_string()));
-        let mut headers = vec![("Accept", accept), ("Authorization", login.as_str())];
-        headers.extend(body.map(|(media_type, _)| ("Content-Type", media_type)));
-        let request = http_client::Request { method, path, headers: &headers, json: json.as_deref() };
-        request.send(stream, &host).await
     }
 }
 

@@ -21,7 +21,7 @@ pub struct Answer {
 }
 
 pub async fn get(address: SocketAddr, path: &str) -> Result<Answer> {
-    send(address, &Request { method: "GET", path, headers: &[], json: None }).await
+    send(address, &Request::get(path)).await
 }
 
 pub async fn send(address: SocketAddr, request: &Request<'_>) -> Result<Answer> {

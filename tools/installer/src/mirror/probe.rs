@@ -35,7 +35,6 @@ async fn is_mirror(at: &str) -> io::Result<bool> {
     let addresses = at.to_socket_addrs().or_else(|_| format!("{at}:80").to_socket_addrs());
     let addresses: Vec<_> = addresses.map_err(|_| io::ErrorKind::ConnectionRefused)?.collect();
     let stream = timeout(TIMEOUT, TcpStream::connect(addresses.as_slice())).await??;
-    let request = Request { method: "GET", path: "/v2/", headers: &[], json: None };
-    let response = timeout(TIMEOUT, request.send(stream, at)).await??;
+    let response = timeout(TIMEOUT, Request::get("/v2/").send(stream, at)).await??;
     Ok(response.header("www-authenticate") == Some("Basic realm=\"d7y\""))
 }
