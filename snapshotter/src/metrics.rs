@@ -266,16 +266,9 @@ impl Metrics {
             self.disk_merge_seconds.clone(),
         );
         registry.register("volumes", "Model volumes on this node, counted every 10 s", self.volumes.clone());
-        registry.register(
-            "volume_mounts",
-            "Model volumes mounted for a pod, including replacements of a failed mount",
-            self.volume_mounts.clone(),
-        );
-        registry.register_family(
-            "volume_failures",
-            "Failures of model volumes; a lasting one counts at each request of the kubelet, and every 10 s once its pod has started",
-            &self.volume_failures,
-        );
+        registry.register("volume_mounts", "Successful mounts of model volumes", self.volume_mounts.clone());
+        let help = "Failures of model volumes; a lasting one counts at each retry, and every 10 s once its pod has started";
+        registry.register_family("volume_failures", help, &self.volume_failures);
     }
 
     pub fn set_volumes(&self, count: usize) {

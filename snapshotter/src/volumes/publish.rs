@@ -152,9 +152,7 @@ impl Publisher {
     }
 
     fn count(&self, problem: &Problem) {
-        if let Some(reason) = problem.reason() {
-            self.metrics.volume_failed(reason);
-        }
+        problem.reason().into_iter().for_each(|reason| self.metrics.volume_failed(reason));
     }
 
     async fn carry_out(
