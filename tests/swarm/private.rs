@@ -220,6 +220,38 @@ async fn a_new_pull_secret_gets_its_token_before_any_layer_is_opened() {
     seed.assert_metric(FROM_ORIGIN, layers.iter().map(|(layer, _)| layer.size as f64).sum()).await;
 }
 
+fn pull_secret(image: &str, password: &str) -> PutLogin {
+    PutLogin {
+        image: image.into(),
+        username: "robot".into(),
+        password: password.into(),
+        ..PutLogin::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_pull_secret_does_not_replace_the_one_that_works() {
+    let registry = FakeRegistry::start_with(Access::Basic("robot", PASSWORD), Ending::Orderly).await;
+    let ((name, layers), cluster) = (image(&registry), Cluster::new());
+    let node = cluster.start("node", Role::Node, &[]).await;
+    let logins = || registry.seen().into_iter().filter(|seen| seen.authorization.is_some()).count();
+    node.client.put_login(pull_secret(&name, PASSWORD), SOON).await.unwrap();
+    node.client.put_login(pull_secret(&name, "old"), SOON).await.unwrap();
+    until("the node has tried the second login", async || logins() == 1).await;
+    node.assert_reads(&layers[0].0, &layers[0].1).await;
+    node.stop().await;
+    let node = cluster.start("node", Role::Node, &[]).await;
+    node.assert_reads(&layers[1].0, &layers[1].1).await;
+
+    // A rotated password is accepted, and replaces it.
+    registry.change_access(Access::Basic("robot", "new"));
+    node.client.put_login(pull_secret(&name, "new"), SOON).await.unwrap();
+    let is_new = |seen: &Seen| seen.authorization.as_deref() == Some("Basic cm9ib3Q6bmV3");
+    until("the node has tried the new login", async || registry.seen().iter().any(is_new)).await;
+    let layer = TestLayer::random(5, 50_000);
+    node.assert_reads(&layer.push(&registry), &layer).await;
+}
+
 /// The registry lets the seed in between its two requests, as when another layer has brought a node's token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_lookup_of_a_published_index_is_repeated_once_the_layer_is_open() {

@@ -22,7 +22,7 @@ use crate::front::{get, holds, images, tasks};
 use crate::services::Services;
 use d7y_peer_engine::Asker;
 use d7y_peer_engine::access::cached::Cached;
-use d7y_peer_engine::access::logins::Logins;
+use d7y_peer_engine::access::logins::{LoginUse, Logins};
 use d7y_peer_engine::access::proofs::Private;
 use d7y_peer_engine::access::user::Requester;
 use d7y_peer_engine::clock;
@@ -257,17 +257,24 @@ impl LocalService {
     }
 
     async fn put_login(&self, login: PutLogin) -> Answer {
-        let (logins, image) = (self.logins.clone(), login.image.parse::<ImageName>());
-        let put = tokio::task::spawn_blocking(move || logins.put(login)).await;
-        let (Ok(Some(is_new)), Ok(ImageName { registry, repository, version })) = (put, image) else {
+        let (logins, given) = (self.logins.clone(), login.clone());
+        let put = tokio::task::spawn_blocking(move || logins.put(given)).await;
+        let (Ok(Some(put)), Ok(ImageName { registry, repository, version })) =
+            (put, login.image.parse::<ImageName>())
+        else {
             return invalid("the login is malformed, or is not for the image's registry");
         };
         // containerd needs several round trips for the manifest meanwhile. A known login may belong to a pull that needs no layer.
-        if is_new {
-            let origin = self.services.origin.clone();
-            let log_in =
-                async move { origin.prepare_login(&registry, &repository, &version.to_string()).await };
-            self.services.tasks.background("log in", log_in);
+        let (origin, tasks, version) =
+            (self.services.origin.clone(), &self.services.tasks, version.to_string());
+        match put {
+            LoginUse::Unchanged => {}
+            LoginUse::First => tasks.background("log in", async move {
+                origin.prepare_login(&registry, &repository, &version).await
+            }),
+            LoginUse::Candidate => {
+                tasks.background("log in", self.logins.clone().replace_if_accepted(login, version))
+            }
         }
         done()
     }

@@ -1,6 +1,7 @@
 //! Logins that the kubelet brought with its pulls, each for one repository: image pull secrets, and what credential providers gave.
 //!
-//! They lie sealed on disk: containers read on after a restart, when nobody pulls.
+//! They are encrypted on disk, because containers continue to read after a restart, when there is no pull. A repository's login is
+//! replaced only by one that the registry has accepted, so another pod's outdated secret cannot break a running container.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +30,17 @@ pub struct Logins {
     key: LessSafeKey,
     /// The newest last.
     known: Mutex<Vec<Known>>,
+}
+
+/// The result of [`Logins::put`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoginUse {
+    /// The repository already has this login.
+    Unchanged,
+    /// The repository had no login, and now has this one.
+    First,
+    /// The repository keeps its other login until [`Logins::replace_if_accepted`] succeeds.
+    Candidate,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,12 +78,15 @@ impl Known {
         Some(Self { registry: name.registry, repository: name.repository, secret })
     }
 
-    fn log_in(&self, origin: &Origin) {
-        let login = match self.secret.clone() {
+    fn login(&self) -> Login {
+        match self.secret.clone() {
             Secret::Password { user, password } => Login::Password { user, password },
             Secret::IdentityToken(token) => Login::IdentityToken(token),
-        };
-        origin.log_in(&self.registry, &self.repository, login);
+        }
+    }
+
+    fn log_in(&self, origin: &Origin) {
+        origin.log_in(&self.registry, &self.repository, self.login());
     }
 
     fn is_of(&self, other: &Self) -> bool {
@@ -90,25 +105,40 @@ impl Logins {
         Self { origin, file, key, known: Mutex::new(known) }
     }
 
-    /// Returns true if the login is new, and then blocks on the disk. Returns `None` if it is of no use.
-    pub fn put(&self, login: PutLogin) -> Option<bool> {
-        let login = Known::of(login)?;
-        login.log_in(&self.origin);
-        let mut known = self.known.lock();
-        if known.contains(&login) {
-            return Some(false);
+    /// May block on the disk. Returns `None` if the login is of no use.
+    pub fn put(&self, login: PutLogin) -> Option<LoginUse> {
+        let (login, mut known) = (Known::of(login)?, self.known.lock());
+        let is_same = known.iter().find(|other| other.is_of(&login)).map(|other| *other == login);
+        if is_same == Some(false) {
+            return Some(LoginUse::Candidate);
         }
+        login.log_in(&self.origin);
+        if is_same == Some(true) {
+            return Some(LoginUse::Unchanged);
+        }
+        self.save(&mut known, login);
+        Some(LoginUse::First)
+    }
+
+    /// Uses and stores the login if its registry gives it the manifest `version`.
+    pub async fn replace_if_accepted(self: Arc<Self>, login: PutLogin, version: String) {
+        let Some(login) = Known::of(login) else { return };
+        if self.origin.log_in_if_accepted(&login.registry, &login.repository, &version, login.login()).await {
+            let _ = tokio::task::spawn_blocking(move || self.save(&mut self.known.lock(), login)).await;
+        }
+    }
+
+    fn save(&self, known: &mut Vec<Known>, login: Known) {
         known.retain(|other| !other.is_of(&login));
         known.push(login);
         let too_many = known.len().saturating_sub(MAX_LOGINS);
         known.drain(..too_many);
-        if let Err(error) = durable::replace(&self.file, &seal(&self.key, &known), Readers::None) {
+        if let Err(error) = durable::replace(&self.file, &seal(&self.key, known), Readers::None) {
             tracing::warn!(
                 error = chain(&error),
                 "failed to save the registry credentials of image pulls; a restart will lose them"
             );
         }
-        Some(true)
     }
 }
 
@@ -151,13 +181,10 @@ mod tests {
             Logins::open(directory.path(), &[key; 32], Arc::new(Origin::new(config).unwrap()))
         };
         let first = logins(1);
-        assert_eq!(first.put(login("registry.example/app:1", "0ld-s3cret")), Some(true));
-        assert_eq!(
-            first.put(login("registry.example/app:2", "s3cret")),
-            Some(true),
-            "of the same repository"
-        );
-        assert_eq!([(); 2].map(|()| first.put(login("nginx", "s3cret"))), [Some(true), Some(false)]);
+        assert_eq!(first.put(login("registry.example/app:1", "s3cret")), Some(LoginUse::First));
+        assert_eq!(first.put(login("registry.example/app:2", "0ld-s3cret")), Some(LoginUse::Candidate));
+        let uses = [(); 2].map(|()| first.put(login("nginx", "s3cret")));
+        assert_eq!(uses, [Some(LoginUse::First), Some(LoginUse::Unchanged)]);
         let raw = std::fs::read(directory.path().join("logins")).unwrap();
         for word in ["s3cret", "robot", "registry.example"] {
             assert!(!raw.windows(word.len()).any(|part| part == word.as_bytes()), "{word}");

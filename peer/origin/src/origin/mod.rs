@@ -1,6 +1,7 @@
 //! [`Origin`] builds the clients from the configuration, and offers the operations on registries.
 
 mod faults;
+mod logins;
 pub mod parts;
 pub mod passing;
 pub mod ping;

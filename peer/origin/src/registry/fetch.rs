@@ -206,6 +206,23 @@ impl Fetcher {
         self.tokens.renew(target, &challenge, None, patience).await.map(drop)
     }
 
+    /// Fails unless the registry gives the object to this fetcher's login.
+    pub async fn check_login(
+        &self,
+        target: Target<'_>,
+        object: Object<'_>,
+        patience: &mut Patience,
+    ) -> Result<(), OriginError> {
+        let (first, speaker, ask) = self.head_or_get(target, object, None, patience).await?;
+        let Some(challenge) = self.way_in(target, &first, speaker, None).await? else {
+            return accept(target, first, speaker, ask, patience).await.map(drop);
+        };
+        first.body.drain(patience).await;
+        let authorization = self.tokens.renew(target, &challenge, None, patience).await?;
+        let (second, speaker, ask) = self.head_or_get(target, object, Some(&authorization), patience).await?;
+        accept(target, second, speaker, ask, patience).await.map(drop)
+    }
+
     /// The access that others need to read this repository, tried on one of its objects.
     pub async fn pull_access(
         &self,

@@ -41,7 +41,7 @@ struct Key {
 #[derive(Debug)]
 struct TokenSlot {
     /// One dance per repository at a time; the others wait and take its result.
-    turn: Semaphore,
+    turn: Arc<Semaphore>,
     latest: Mutex<Option<Latest>>,
     /// Tokens in a row that were refused though their service had just made them.
     stale: AtomicU32,
@@ -399,7 +399,7 @@ impl Tokens {
     fn slot(&self, target: Target<'_>) -> Arc<TokenSlot> {
         let new = || {
             Arc::new(TokenSlot {
-                turn: Semaphore::new(1),
+                turn: Arc::new(Semaphore::new(1)),
                 latest: Mutex::default(),
                 stale: AtomicU32::new(0),
                 first: Arc::new(Semaphore::new(1)),

@@ -44,6 +44,27 @@ async fn a_refused_login_of_a_pull_is_suspended_and_the_configured_one_is_used()
     }
 }
 
+#[tokio::test]
+async fn a_login_is_replaced_only_by_one_that_gets_the_manifest() {
+    let (basic, expiring) = (Access::Basic("robot", "hunter2"), Access::Expiring("robot", "hunter2"));
+    for access in [private(), hidden("hunter2"), basic, expiring] {
+        let (registry, layer) = serving(access.clone(), 10).await;
+        let (origin, host) = (origin(), registry.host());
+        registry.add_image("app", "1", &[]);
+        origin.log_in(&host, "app", password("wrong"));
+        origin.probe(&layer).await.unwrap_err();
+        for (version, candidate, is_accepted) in
+            [("1", "hunter2", true), ("1", "old", false), ("2", "hunter2", false)]
+        {
+            let accepted = origin.log_in_if_accepted(&host, "app", version, password(candidate)).await;
+            assert_eq!(accepted, is_accepted, "{access:?} {version} {candidate}");
+            registry.end_tokens();
+            skip(3600).await;
+            origin.probe(&layer).await.unwrap();
+        }
+    }
+}
+
 /// A registry can refuse a correct password while its user database is down.
 #[tokio::test]
 async fn a_refused_login_of_a_pull_is_tried_again_after_growing_pauses() {

@@ -1,6 +1,9 @@
 //! Logging in before the first request to a private repository, which saves that request's 401.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::sync::Semaphore;
 
 use super::{Key, Target, Tokens};
 use crate::net::Patience;
@@ -22,6 +25,11 @@ impl Tokens {
         if self.renew(target, &challenge, None, patience).await.is_err() {
             self.challenges.lock().pop(&target.endpoint.name);
         }
+    }
+
+    /// No token is requested for the repository while its only permit is taken.
+    pub fn turn(&self, target: Target<'_>) -> Arc<Semaphore> {
+        self.slot(target).turn.clone()
     }
 
     /// The access that the current token gives, if it was made from the login of a pull and has time for a download to begin.

@@ -1,0 +1,44 @@
+//! Checks a login at its registry.
+
+use crate::error::OriginError;
+use crate::origin::Origin;
+use crate::registry::credentials::Login;
+use crate::registry::{Capability, Object, Target};
+
+impl Origin {
+    /// Calls [`Self::log_in`] only if the registry gives the manifest `version` to this login, and returns whether it has.
+    /// Reads that need a new token wait for the result. All others continue with the earlier login.
+    pub async fn log_in_if_accepted(
+        &self,
+        registry: &str,
+        repository: &str,
+        version: &str,
+        login: Login,
+    ) -> bool {
+        let candidate = self.logged_in(registry, login.clone()).hurried();
+        let Ok(route) = candidate.route(registry, repository, Capability::Pull).await else { return false };
+        let check = async |target: Target<'_>, patience: &mut _| {
+            let _turn = self.fetcher.tokens.turn(target).acquire_owned().await;
+            let checked = candidate.fetcher.check_login(target, Object::Manifest(version), patience).await;
+            checked.map(|()| self.log_in(registry, repository, login.clone()))
+        };
+        route.registry_only().run(repository, check).await.is_ok()
+    }
+
+    /// Checks that the registry itself gives the manifest `version` to this origin.
+    ///
+    /// # Errors
+    /// As [`Self::probe`].
+    pub async fn check_login(
+        &self,
+        registry: &str,
+        repository: &str,
+        version: &str,
+    ) -> Result<(), OriginError> {
+        let route = self.route(registry, repository, Capability::Pull).await?.registry_only();
+        let check = async |target: Target<'_>, patience: &mut _| {
+            self.fetcher.check_login(target, Object::Manifest(version), patience).await
+        };
+        route.run(repository, check).await
+    }
+}
