@@ -161,6 +161,20 @@ async fn a_token_that_ends_in_the_middle_of_a_job_is_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_login_of_a_job_does_not_hide_the_stored_one() {
+    let registry = with_tokens().await;
+    let ((name, _), site) = (image(&registry), Site::new().await);
+    let _seed = site.join("seed", Role::Seed).await;
+    let outdated = json!({ "username": "robot", "password": "old" });
+    let ended =
+        site.assert_ends(site.preheat_with(&name, "single-seed", outdated.clone()).await, "FAILURE").await;
+    assert!(ended["note"].as_str().unwrap().contains("refused access to app"), "{ended}");
+    let stored = json!({ "registry": registry.host(), "username": "robot", "password": PASSWORD });
+    site.ask("POST", "/api/v1/registry-credentials", &stored).await;
+    site.assert_ends(site.preheat_with(&name, "single-seed", outdated).await, "SUCCESS").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_narrow_tokens_the_job_says_what_the_seed_lacks() {
     for access in [Access::Basic("robot", PASSWORD), UNSCOPED] {
         let registry = FakeRegistry::start_with(access, Ending::Orderly).await;

@@ -41,7 +41,7 @@ impl Access {
             return Ok(());
         }
         match manager.pull_access(reader, image, manifest).await {
-            Ok(access) => {
+            Ok((access, _)) => {
                 self.renew_at = match &access {
                     PullAccess::Token(token) => Some(Instant::now() + token.life() / 2),
                     PullAccess::Own | PullAccess::Password => None,

@@ -70,7 +70,7 @@ pub(crate) struct Missed {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Keyring {
-    /// The job's own, else a stored one, else one of the manager's `origin.dockerConfig`.
+    /// The job's own, then a stored one, then those in the manager's files.
     #[default]
     All,
     /// The job's own alone: a tenant's.

@@ -1,4 +1,4 @@
-//! What an image's name means, asked with the login that the job may use.
+//! Resolves an image's name with the logins that a job may use. They are tried in turn, so a refused one hides none that works.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -67,37 +67,74 @@ impl Manager {
         name: &ImageName,
         platform: &Platform,
     ) -> Result<Image, ResolveError> {
-        Ok(self.origin_for(reader, name).await?.image_or_files(name, platform).await?)
+        let origins = self.origins_for(reader, name).await?;
+        first_accepted(origins, |origin| async move { origin.image_or_files(name, platform).await }).await
     }
 
-    /// What others need to read the layers of the image.
+    /// The access that others need to read the layers of the image, and the origin whose login it comes from.
     pub(super) async fn pull_access(
         &self,
         reader: Reader,
         name: &ImageName,
         manifest: Sha256Digest,
-    ) -> Result<PullAccess, ResolveError> {
-        let origin = self.origin_for(reader, name).await?;
-        let access = origin.pull_access(&name.registry, &name.repository, manifest).await;
-        access.map_err(|error| ResolveError::Image(error.into()))
+    ) -> Result<(PullAccess, Origin), ResolveError> {
+        let origins = self.origins_for(reader, name).await?;
+        let has_choice = origins.len() > 1;
+        let attempt = |origin: Origin| async move {
+            let access = origin.pull_access(&name.registry, &name.repository, manifest).await?;
+            // Only a token has been tried at the registry.
+            if has_choice && !matches!(access, PullAccess::Token(_)) {
+                origin.check_login(&name.registry, &name.repository, &manifest.to_string()).await?;
+            }
+            Ok::<_, ImageError>((access, origin))
+        };
+        first_accepted(origins, attempt).await
     }
 
-    /// With the login that the job may use.
-    pub(super) async fn origin_for(&self, reader: Reader, name: &ImageName) -> Result<Origin, ResolveError> {
-        let registry = name.registry.to_ascii_lowercase();
-        let owners = match reader {
-            Reader { job, keyring: Keyring::All } => vec![job, ANY_JOB],
-            Reader { job: ANY_JOB, keyring: Keyring::Own } => Vec::new(),
-            Reader { job, keyring: Keyring::Own } => vec![job],
+    /// One origin for each login that the job may use, in the order in which they are tried. Never empty.
+    pub(super) async fn origins_for(
+        &self,
+        reader: Reader,
+        name: &ImageName,
+    ) -> Result<Vec<Origin>, ResolveError> {
+        let (registry, has_all) = (name.registry.to_ascii_lowercase(), reader.keyring == Keyring::All);
+        let mut owners = vec![reader.job, ANY_JOB];
+        owners.retain(|owner| has_all || *owner != ANY_JOB);
+        owners.dedup();
+        let mut logins = Vec::new();
+        for owner in owners {
+            match self.db.credential(&self.vault, &registry, &[owner]).await {
+                Ok(login) => logins.extend(login.as_ref().map(shown)),
+                Err(DbError::Vault(_)) if !logins.is_empty() => {}
+                Err(error) => return Err(ResolveError::Credential(error)),
+            }
+        }
+        let with = |login: Option<Login>| match (has_all, login) {
+            (true, Some(login)) => self.origin.logged_in(&registry, login),
+            (true, None) => self.origin.clone(),
+            // Without the manager's files, and the tokens that it has got with them.
+            (false, login) => self.origin.for_visitor(&registry, login),
         };
-        let login = self.db.credential(&self.vault, &registry, &owners).await;
-        Ok(match (reader.keyring, login.map_err(ResolveError::Credential)?.as_ref().map(shown)) {
-            (Keyring::All, Some(login)) => self.origin.logged_in(&registry, login),
-            (Keyring::All, None) => self.origin.clone(),
-            // Nor with the manager's files, or the tokens that it has got with them.
-            (Keyring::Own, login) => self.origin.for_visitor(&registry, login),
-        })
+        Ok(logins.into_iter().map(Some).chain([None]).map(with).collect())
     }
+}
+
+/// The first outcome that is no refusal, or else the first refusal. Some registries hide a repository behind 404.
+async fn first_accepted<T, F>(origins: Vec<Origin>, attempt: impl Fn(Origin) -> F) -> Result<T, ResolveError>
+where
+    F: Future<Output = Result<T, ImageError>>,
+{
+    use OriginError::{Credentials, NoImage, Unauthorized};
+    let mut refusal = None;
+    for origin in origins {
+        match attempt(origin).await {
+            Err(ImageError::Origin(error @ (Unauthorized { .. } | Credentials { .. } | NoImage { .. }))) => {
+                refusal.get_or_insert(error);
+            }
+            outcome => return Ok(outcome?),
+        }
+    }
+    Err(ImageError::Origin(refusal.expect("there is at least one origin")).into())
 }
 
 fn shown(login: &RegistryLogin) -> Login {

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use d7y_manager_db::ANY_JOB;
-use d7y_origin::PassthroughRequest;
 use d7y_origin::image::{ImageName, Version};
+use d7y_origin::{Origin, PassedOn, PassthroughRequest};
 use d7y_types::Sha256Digest;
 use http::{StatusCode, header};
 use serde::{Deserialize, Serialize};
@@ -89,15 +89,14 @@ impl Manager {
             tags: Option<Vec<String>>,
         }
         let name = &followed.name;
-        let origin = self.origin_for(Reader { job: ANY_JOB, keyring }, name).await;
-        let origin = origin.map_err(|error| error.sentence())?.hurried();
+        let origins = self.origins_for(Reader { job: ANY_JOB, keyring }, name).await;
+        let mut origins = origins.map_err(|error| error.sentence())?;
         let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
         let mut listed = 0;
         while listed < MAX_LISTED {
             let request =
                 PassthroughRequest { path: "tags/list".into(), query, accept: Vec::new(), head: false };
-            let answer = origin.pass_on(&name.registry, &name.repository, &request).await;
-            let answer = answer.map_err(|error| chain(&error.classified()))?;
+            let answer = accepted_page(&mut origins, name, &request).await?;
             match answer.status {
                 StatusCode::OK => {}
                 status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
@@ -127,6 +126,26 @@ impl Manager {
         }
         Err(format!("the repository has more than {MAX_LISTED} tags"))
     }
+}
+
+/// The first response that is no refusal, or else the first refusal. The origins that were refused before it are removed.
+async fn accepted_page(
+    origins: &mut Vec<Origin>,
+    name: &ImageName,
+    request: &PassthroughRequest,
+) -> Result<PassedOn, String> {
+    let mut refusal = None;
+    while !origins.is_empty() {
+        let origin = origins[0].clone().hurried();
+        let answer = origin.pass_on(&name.registry, &name.repository, request).await;
+        let answer = answer.map_err(|error| chain(&error.classified()))?;
+        if !matches!(answer.status.as_u16(), 401 | 403 | 404) {
+            return Ok(answer);
+        }
+        refusal.get_or_insert(answer);
+        origins.remove(0);
+    }
+    Ok(refusal.expect("there is at least one origin"))
 }
 
 /// Whether the tag names a signature or an attestation (`sha256-`), or a layer's published index (`d7y-HEX`), and so no image.

@@ -25,7 +25,7 @@ impl Origin {
         route.registry_only().run(repository, check).await.is_ok()
     }
 
-    /// Checks that the registry itself gives the manifest `version` to this origin.
+    /// Checks that the registry or one of its mirrors gives the manifest `version` to this origin.
     ///
     /// # Errors
     /// As [`Self::probe`].
@@ -35,7 +35,7 @@ impl Origin {
         repository: &str,
         version: &str,
     ) -> Result<(), OriginError> {
-        let route = self.route(registry, repository, Capability::Pull).await?.registry_only();
+        let route = self.route(registry, repository, Capability::Pull).await?;
         let check = async |target: Target<'_>, patience: &mut _| {
             self.fetcher.check_login(target, Object::Manifest(version), patience).await
         };
