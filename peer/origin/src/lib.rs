@@ -45,7 +45,7 @@ pub use hub::pages::{HubEntry, HubListing, LISTING_TIMEOUT};
 pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use hyper::body::Incoming;
-pub use net::{BudgetTurns, Contact, HostStats, StreamedBody};
+pub use net::{BudgetTurns, Contact, Delegate, DelegatedRequest, DelegatedResponse, HostStats, StreamedBody};
 pub use net::{parsed_json_bytes, read_bounded, redirect::keeps_credentials};
 pub use origin::ping::{Diagnosis, Place, Pong, Way};
 pub use origin::push::{Publisher, Push, Pushed};

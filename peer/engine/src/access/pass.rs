@@ -11,6 +11,7 @@ use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::watch;
 
 use super::Access;
+use crate::content::blob_of;
 use crate::failure::{OpenFailure, failed, unavailable};
 use crate::progress::{self, Progress, Provenance, WORKING_EVERY};
 
@@ -91,8 +92,10 @@ impl Pass {
             && !check.admitted.as_ref().is_some_and(|admitted| Arc::ptr_eq(admitted, pieces))
         {
             let (access, suppliers) = (&check.access, &check.access.origin_reads.suppliers);
-            // A key that a node has supplied would let that node choose it.
-            if suppliers.are_needed(name) {
+            // A key that another host has supplied would let that host choose it.
+            if suppliers.are_needed(name)
+                || blob_of(name).is_some_and(|blob| access.origin.has_delegate(&blob))
+            {
                 check.is_left_to_index = true;
                 return Ok(false);
             }

@@ -1,17 +1,20 @@
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_types::Expense;
+use futures_util::TryStreamExt;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, HOST, PROXY_AUTHORIZATION, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::BodyExt;
-use hyper::body::{Body as _, Incoming};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Body as _, Frame, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
@@ -21,6 +24,7 @@ use crate::config::Timeouts;
 use crate::error::{Cause, Detail, OriginError, Wait, find_cause};
 use crate::net::addresses::{self, Connector};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
+use crate::net::delegate::{Delegate, DelegatedRequest};
 use crate::net::headers::retry_after;
 use crate::net::patience::{Patience, Stopwatch};
 use crate::net::payload::{Payload, StreamedBody};
@@ -135,7 +139,7 @@ impl Transport {
     pub async fn send(&self, ask: Ask<'_>, patience: &mut Patience) -> Result<Reply, OriginError> {
         let name = host_and_port(ask.url);
         let host = self.hosts.get(&name);
-        let (slot, turn) = self.slot(&host, &ask, patience).await?;
+        let place = self.slot(&host, &ask, patience).await?;
         host.requests.fetch_add(1, Ordering::Relaxed);
         let response = self.head(&host, &ask, patience).await;
         // A failed TLS handshake has cost the host something.
@@ -143,8 +147,45 @@ impl Transport {
         patience.contact.iter().for_each(|contact| contact.note(!is_unsent));
         patience.has_sent |= !is_unsent;
         let response = response?.map_err(|error| unreachable_host(&name, error))?;
-        let (head, incoming) = response.into_parts();
-        self.note_limit(&host, &ask, &head, patience);
+        let response = response.map(|body| body.map_err(io::Error::other).boxed_unsync());
+        Ok(self.reply(&ask, response, place, patience))
+    }
+
+    /// Has `delegate` make the request. It counts towards this process's limits for the host all the same.
+    pub async fn delegate(
+        &self,
+        delegate: &Arc<dyn Delegate>,
+        request: DelegatedRequest,
+        ask: Ask<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        let name = host_and_port(ask.url);
+        let host = self.hosts.get(&name);
+        let place = self.slot(&host, &ask, patience).await?;
+        let sent = patience
+            .run(&name, Wait::Response, self.timeouts.short_response(), delegate.send(request))
+            .await?;
+        patience.contact.iter().for_each(|contact| contact.note(sent.is_ok()));
+        patience.has_sent |= sent.is_ok();
+        let sent =
+            sent.map_err(|why| OriginError::Connect { host: name, source: Arc::new(io::Error::other(why)) })?;
+        let mut response = Response::new(StreamBody::new(sent.body.map_ok(Frame::data)).boxed_unsync());
+        let status = u16::try_from(sent.status).ok().and_then(|status| StatusCode::from_u16(status).ok());
+        *response.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
+        *response.headers_mut() = HeaderMap::try_from(&sent.headers).unwrap_or_default();
+        Ok(self.reply(&ask, response, place, patience))
+    }
+
+    fn reply(
+        &self,
+        ask: &Ask<'_>,
+        response: Response<StreamedBody>,
+        place: (OwnedSemaphorePermit, Option<BudgetTurn>),
+        patience: &Patience,
+    ) -> Reply {
+        let (name, (head, incoming), (slot, turn)) = (host_and_port(ask.url), response.into_parts(), place);
+        let host = self.hosts.get(&name);
+        self.note_limit(&host, ask, &head, patience);
         if head.status.is_success() && ask.lane != Lane::Manifests {
             host.sends_storage_headers.store(has_storage_headers(&head.headers), Ordering::Relaxed);
         }
@@ -154,14 +195,14 @@ impl Transport {
             }
             _ => self.timeouts.short_idle(),
         };
-        Ok(Reply {
+        Reply {
             host: name,
             url: ask.url.clone(),
             has_asked_for_range: ask.headers.contains_key(RANGE),
             status: head.status,
             headers: head.headers,
-            body: Body { incoming, host, idle, waited: Duration::ZERO, turn, _slot: slot },
-        })
+            body: Body { incoming: incoming.into(), host, idle, waited: Duration::ZERO, turn, _slot: slot },
+        }
     }
 
     /// Holds later requests back if the response asks for that.
@@ -275,7 +316,8 @@ impl Transport {
 
 /// The body of a response; holds a connection slot until it is dropped.
 pub(crate) struct Body {
-    incoming: Incoming,
+    /// Never locked. The mutex only makes a reply `Sync`.
+    incoming: Mutex<StreamedBody>,
     pub host: Arc<Host>,
     idle: Duration,
     /// For the next bytes, so far.
@@ -311,7 +353,8 @@ impl Body {
         loop {
             let left = self.idle.saturating_sub(self.waited);
             let watch = Stopwatch::start(&mut self.waited);
-            let frame = patience.run(&self.host.name, Wait::Body, left, self.incoming.frame()).await;
+            let frame =
+                patience.run(&self.host.name, Wait::Body, left, self.incoming.get_mut().frame()).await;
             drop(watch);
             let frame = frame.map_err(BodyFault::Stalled)?;
             self.waited = Duration::ZERO;
@@ -347,7 +390,7 @@ impl Body {
         patience: &mut Patience,
     ) -> Result<Vec<u8>, OriginError> {
         let host = self.host.name.clone();
-        let expected = self.incoming.size_hint().exact().unwrap_or_default();
+        let expected = self.incoming.get_mut().size_hint().exact().unwrap_or_default();
         let mut whole = Vec::with_capacity(limit.min(expected as usize));
         loop {
             let received = whole.len() as u64;

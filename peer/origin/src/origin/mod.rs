@@ -1,5 +1,6 @@
 //! [`Origin`] builds the clients from the configuration, and offers the operations on registries.
 
+mod delegated;
 mod faults;
 mod logins;
 pub mod parts;

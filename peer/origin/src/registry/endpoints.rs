@@ -9,7 +9,7 @@ use url::{Host, Url};
 use crate::config::{ConfigFault, OriginConfig, RegistryConfig, Scheme, Timeouts};
 use crate::error::{OriginError, RedirectFault};
 use crate::net::addresses::leads_to;
-use crate::net::{HttpClient, Paused, Proxies, Trust, host_and_port, http_client};
+use crate::net::{Delegate, HttpClient, Paused, Proxies, Trust, host_and_port, http_client};
 use crate::registry::certs::Capabilities;
 use crate::registry::certs_directory::{CertsDirectory, LOOK_WITHIN, Listed, Listing};
 use crate::registry::clients::Clients;
@@ -45,6 +45,10 @@ pub(crate) struct Endpoint {
     pub capabilities: Capabilities,
     /// Set when `client` shows a certificate of this host. This client shows none.
     pub without_identity: Option<HttpClient>,
+    /// Makes the first request of each chain of redirects in place of this process.
+    pub delegate: Option<Arc<dyn Delegate>>,
+    /// A redirect is the reply, because another host will follow it.
+    pub returns_redirects: bool,
 }
 
 impl Endpoint {
@@ -87,6 +91,12 @@ impl Endpoint {
         }
         let client = self.without_identity.as_ref().unwrap_or(&self.client).clone();
         Ok(Self { client, without_identity: None, ..self.clone() })
+    }
+
+    /// This endpoint as it is reached through another host. As for a lent URL, redirects get no client certificate.
+    pub fn through(&self, delegate: Arc<dyn Delegate>) -> Self {
+        let client = self.without_identity.as_ref().unwrap_or(&self.client).clone();
+        Self { client, headers: HeaderMap::new(), delegate: Some(delegate), ..self.clone() }
     }
 }
 
@@ -244,6 +254,8 @@ impl Registries {
             headers: HeaderMap::new(),
             capabilities: Capabilities::default(),
             without_identity: None,
+            delegate: None,
+            returns_redirects: false,
         })
     }
 }

@@ -9,7 +9,10 @@ use url::Url;
 
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
-use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, Want, host_and_port};
+use crate::net::{
+    Ask, DelegatedRequest, Delegates, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, Want,
+    host_and_port,
+};
 use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
@@ -69,22 +72,63 @@ pub(crate) struct Fetcher {
     pub transport: Arc<Transport>,
     pub tokens: Tokens,
     pub locations: Locations,
+    pub delegates: Delegates,
 }
 
 impl Fetcher {
     pub fn new(transport: Arc<Transport>, tokens: Tokens) -> Self {
-        Self { transport, tokens, locations: Locations::default() }
+        Self { transport, tokens, locations: Locations::default(), delegates: Delegates::default() }
     }
 
-    /// A reply with status 200 or 206, and for [`Want::Head`] any redirect.
+    /// A reply with status 200 or 206, and for [`Want::Head`] any redirect. The repository's delegates are asked only if this process
+    /// is refused, so that a node with a login does not depend on the manager.
     pub async fn get(
         &self,
         target: Target<'_>,
         object: ObjectAsk<'_>,
         patience: &mut Patience,
     ) -> Result<Reply, OriginError> {
-        let reply = self.get_authorized(target, object, patience).await;
-        reply.map_err(|error| self.tokens.explain(target, error))
+        let lacks_login = self.delegates.newest(&target.endpoint.name, target.repository).is_some()
+            && self.tokens.logged_in.has(target.repository)
+            && self.tokens.current(target).is_none()
+            && !self.tokens.has_login(target).await.unwrap_or(false);
+        if lacks_login && let Some(reply) = Box::pin(self.get_delegated(target, object, patience)).await {
+            return reply;
+        }
+        let error = match self.get_authorized(target, object, patience).await {
+            Err(
+                error @ (OriginError::Unauthorized { .. }
+                | OriginError::Credentials { .. }
+                | OriginError::NotFound { .. }),
+            ) => error,
+            reply => return reply,
+        };
+        let delegated = Box::pin(self.get_delegated(target, object, patience)).await;
+        delegated.unwrap_or_else(|| Err(self.tokens.explain(target, error)))
+    }
+
+    /// `None` if the repository has no delegate. One that refuses a blob is removed, and the next is asked.
+    async fn get_delegated(
+        &self,
+        target: Target<'_>,
+        ask: ObjectAsk<'_>,
+        patience: &mut Patience,
+    ) -> Option<Result<Reply, OriginError>> {
+        loop {
+            let delegate = self.delegates.newest(&target.endpoint.name, target.repository)?;
+            // Nothing that is read this way may count as public.
+            self.tokens.logged_in.note(target.repository);
+            let endpoint = target.endpoint.through(delegate.clone());
+            let target = Target { endpoint: &endpoint, repository: target.repository };
+            let reply = match self.follow(target, ask, None, patience).await {
+                Ok((reply, speaker)) => accept(target, reply, speaker, ask, patience).await,
+                Err(error) => Err(error),
+            };
+            if !matches!((&reply, ask.object), (Err(OriginError::Unauthorized { .. }), Object::Blob(_))) {
+                return Some(reply);
+            }
+            self.delegates.remove(&delegate);
+        }
     }
 
     /// The same from the URL that the registry has redirected to before. No credential is sent, and no redirect is followed.
@@ -104,7 +148,8 @@ impl Fetcher {
         accept(target, reply, Speaker::Storage, object, patience).await
     }
 
-    async fn get_authorized(
+    /// As [`Self::get`], with only the logins and tokens of this process.
+    pub async fn get_authorized(
         &self,
         target: Target<'_>,
         object: ObjectAsk<'_>,
@@ -318,14 +363,23 @@ impl Fetcher {
             let (lane, method) =
                 (ObjectAsk { want, ..ask }.lane(is_storage || only_redirects), want.method());
             let sent = Ask { if_paused, lane, client, method, url: &hop.url, headers, body: Payload::NONE };
-            let reply = self.transport.send(sent, patience).await?;
+            let reply = match &target.endpoint.delegate {
+                Some(delegate) if hop.previous.is_none() => {
+                    let request = ObjectAsk { want, ..ask }.delegated(target);
+                    self.transport.delegate(delegate, request, sent, patience).await?
+                }
+                _ => self.transport.send(sent, patience).await?,
+            };
             // A blob is there for us when the registry leads to it.
             let is_blob = match ask.object {
                 Object::Blob(_) => true,
                 Object::Manifest(_) => false,
                 Object::Passed(question) => question.path.starts_with("blobs/"),
             };
-            if !is_redirect(reply.status) || (want == Want::Head && is_blob) {
+            if !is_redirect(reply.status)
+                || (want == Want::Head && is_blob)
+                || target.endpoint.returns_redirects
+            {
                 return Ok(Break((reply, hop.speaker)));
             }
             let next = location(&hop.url, &reply.headers)
@@ -353,6 +407,21 @@ impl Fetcher {
 }
 
 impl ObjectAsk<'_> {
+    fn delegated(self, target: Target<'_>) -> DelegatedRequest {
+        let path = match self.object {
+            Object::Blob(digest) => format!("blobs/{digest}"),
+            Object::Manifest(name) => format!("manifests/{name}"),
+            Object::Passed(it) => format!("{}?{}", it.path, it.query.as_deref().unwrap_or_default()),
+        };
+        let ByteRange { offset, length } = match self.want {
+            Want::Head => ByteRange::default(),
+            Want::From(offset) => ByteRange::new(offset, 0),
+            Want::Rest(range) | Want::Section(range) | Want::First(range) | Want::Part(range) => range,
+        };
+        let (registry, repository) = (target.endpoint.name.clone(), target.repository.to_owned());
+        DelegatedRequest { registry, repository, path, offset, length, is_head: self.want == Want::Head }
+    }
+
     fn lane(self, is_storage: bool) -> Lane {
         match (self.object, self.want) {
             (Object::Blob(_), Want::From(_) | Want::Rest(_)) => Lane::Blob,
@@ -375,6 +444,7 @@ async fn accept(
     patience: &mut Patience,
 ) -> Result<Reply, OriginError> {
     let fits = match ask.want {
+        _ if target.endpoint.returns_redirects && is_redirect(reply.status) => true,
         Want::Head => reply.status == StatusCode::OK || is_redirect(reply.status),
         Want::From(_) if matches!(ask.object, Object::Manifest(_)) => reply.status == StatusCode::OK,
         _ => matches!(reply.status, StatusCode::OK | StatusCode::PARTIAL_CONTENT),

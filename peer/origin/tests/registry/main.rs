@@ -6,6 +6,7 @@ mod access;
 mod answers;
 mod blobs;
 mod certs;
+mod delegates;
 mod files;
 mod forward;
 mod grant;
