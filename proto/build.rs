@@ -8,12 +8,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=protos");
     let descriptors = protox::compile(FILES, ["protos"])?;
     // Hold secrets: `src/masked.rs` says what may be shown of them.
-    let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin", ".d7y.manager.v1.Token"];
+    let masked = [
+        ".d7y.scheduler.v1.PullGrant",
+        ".d7y.scheduler.v1.RegistryResponse",
+        ".d7y.local.v1.PutLogin",
+        ".d7y.manager.v1.Token",
+    ];
     tonic_prost_build::configure()
         .codec_path("crate::codec::SmallBuffers")
         .skip_debug(masked)
         .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize, schemars::JsonSchema)]")
         .bytes(".d7y.local.v1.FileBytes.bytes")
+        .bytes(".d7y.scheduler.v1.RegistryResponse.body")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
         .boxed(".d7y.scheduler.v1.Assignment.zoning")
         .extern_path(".d7y.scheduler.v1.Heartbeat", "crate::heartbeat::Heartbeat")

@@ -1,6 +1,6 @@
 //! The manager daemon: clusters, who is in them, users, and jobs that outlive any process.
 //!
-//! It is never on the data path: peers keep the last answer that it gave. All that must survive it is in the database
+//! No pull depends on it: peers keep the last answer that it gave. All that must survive it is in the database
 //! (`d7y-manager-db`); what is in memory can be lost at any time. Actors: the gRPC server with one task per member, the
 //! REST server, the pulse of the database, one reconciler of jobs with one task per job under way. On shutdown listeners close first, streams of
 //! members end without a word about their members, requests under way are answered, drivers of jobs stop between two
@@ -53,6 +53,7 @@ use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
 use d7y_proto::manager::hosts_server::HostsServer;
 use d7y_proto::manager::manager_server::ManagerServer;
+use d7y_proto::manager::registries_server::RegistriesServer;
 use d7y_proto::manager::warm_ups_server::WarmUpsServer;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -92,6 +93,8 @@ const QUESTIONS: GateLimits = GateLimits {
     known_per_address: 256,
     time: Duration::from_secs(10),
 };
+/// The same for the requests that the manager makes for peers. They include the wait for the registry's response.
+const REGISTRY_REQUESTS: GateLimits = GateLimits { time: Duration::from_secs(30), ..QUESTIONS };
 
 /// A started manager; with port 0 in the configuration, the ports it was given.
 #[derive(Debug, Clone)]
@@ -218,6 +221,9 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     keep(tasks, "deleted nodes", tasks.shutdown().closing(), hosts.clone().keep_revoking_deleted_nodes());
     let warm_ups = WarmUpsServer::new(preheat::WarmUps(manager.clone()));
     let warm_ups = Gated::new(warm_ups.max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
+    let registries =
+        RegistriesServer::new(preheat::Registries::new(manager.clone(), tasks.shutdown().closing()));
+    let registries = Gated::new(registries.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
     let members = Members::new(manager, tasks.clone());
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let allowance = Allowance::default();
@@ -233,6 +239,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
         .add_service(service)
         .add_service(allowance.count(hosts, Long::RequestsOf(Component::Manager)))
         .add_service(allowance.count(warm_ups, Long::RequestsOf(Component::Manager)))
+        .add_service(allowance.count(registries, Long::RequestsOf(Component::Manager)))
         .serve_with_incoming_shutdown(incoming, closing.cancelled_owned());
     tasks.spawn("grpc server", OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }

@@ -163,7 +163,8 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
     let observed = Observed::new(&config, &services, &health);
     let orders = control.begin(&config, &identity, observed.clone(), gossip).await;
-    tasks.supervise("preheater", Preheater::new(observed, &store).run(orders));
+    let preheater = Preheater::new(observed, &store, &config.manager.address, &identity);
+    tasks.supervise("preheater", preheater.run(orders));
     start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
     tasks.supervise("store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);

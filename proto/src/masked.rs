@@ -3,7 +3,7 @@ use std::fmt;
 use crate::cri::AuthConfig;
 use crate::local::PutLogin;
 use crate::manager::Token;
-use crate::scheduler::PullGrant;
+use crate::scheduler::{PullGrant, RegistryResponse};
 
 impl fmt::Debug for PullGrant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -13,6 +13,12 @@ impl fmt::Debug for PullGrant {
             .field("authorization", &"***")
             .field("lives_ms", &self.lives_ms)
             .finish()
+    }
+}
+
+impl fmt::Debug for RegistryResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RegistryResponse").field("status", &self.status).finish_non_exhaustive()
     }
 }
 

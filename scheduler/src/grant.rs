@@ -16,7 +16,10 @@ pub(crate) struct Grant {
 
 impl Grant {
     pub fn parse(message: wire::PullGrant) -> Option<Self> {
-        let bytes = message.registry.len() + message.repository.len() + message.authorization.len();
+        let bytes = message.registry.len()
+            + message.repository.len()
+            + message.authorization.len()
+            + message.manager_grant.len();
         let sound = message.authorization.starts_with("Bearer ") && bytes <= MAX_BYTES;
         let ends = Instant::now() + Duration::from_millis(u64::from(message.lives_ms));
         sound.then_some(Self { message, ends })
@@ -25,10 +28,12 @@ impl Grant {
     /// Whether the other is the same token, whatever is left of its life.
     pub fn is_same(&self, other: &Self) -> bool {
         self.message.authorization == other.message.authorization
+            && self.message.manager_grant == other.message.manager_grant
     }
 
-    pub fn place(&self) -> (String, String) {
-        (self.message.registry.clone(), self.message.repository.clone())
+    /// A grant replaces a queued one of the same place. The manager's grants do not, because each ends with its job.
+    pub fn place(&self) -> (String, String, Vec<u8>) {
+        (self.message.registry.clone(), self.message.repository.clone(), self.message.manager_grant.clone())
     }
 
     pub fn is_over(&self) -> bool {

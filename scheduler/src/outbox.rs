@@ -50,7 +50,7 @@ enum Key {
     Task(Sha256Digest),
     Image(Sha256Digest),
     /// Registry and repository.
-    Grant(String, String),
+    Grant(String, String, Vec<u8>),
     Job(String),
     Query(u64),
     Holders(Vec<u8>),
@@ -98,8 +98,8 @@ impl Outgoing {
             Self::Assignment(assignment) => Key::Task(assignment.task),
             Self::Trace { image, .. } => Key::Image(*image),
             Self::Grant(grant) => {
-                let (registry, repository) = grant.place();
-                Key::Grant(registry, repository)
+                let (registry, repository, of_manager) = grant.place();
+                Key::Grant(registry, repository, of_manager)
             }
             Self::Preheat(order) => Key::Job(order.job.clone()),
             Self::EndPreheat(end) => Key::Job(end.job.clone()),

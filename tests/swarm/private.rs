@@ -175,35 +175,20 @@ async fn a_refused_login_of_a_job_does_not_hide_the_stored_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_narrow_tokens_the_job_says_what_the_seed_lacks() {
+async fn without_narrow_tokens_the_manager_makes_the_requests_of_peers_that_have_no_login() {
     for access in [Access::Basic("robot", PASSWORD), UNSCOPED] {
         let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
-        let (name, _) = image(&registry);
-        let site = Site::new().await;
-        let _seed = site.join("seed", Role::Seed).await;
-        let ended = site.assert_ends(site.preheat_with(&name, "single-seed", login()).await, "FAILURE").await;
-        let note = ended["note"].as_str().unwrap();
-        for part in
-            ["never sends passwords to peers", "on each seed and each selected node", "origin.dockerConfig"]
-        {
-            assert!(note.contains(part), "{note:?} lacks {part:?}");
+        let ((name, layers), site) = (image(&registry), Site::new().await);
+        let (seed, one) = (site.join("seed", Role::Seed).await, site.join("one", Role::Node).await);
+        let ended = site.assert_ends(site.preheat_with(&name, "100%", login()).await, "SUCCESS").await;
+        assert!(!ended.to_string().contains(PASSWORD), "{ended}");
+        let bytes: u64 = layers.iter().map(|(layer, _)| layer.size).sum();
+        assert_eq!([seed.metric(FROM_ORIGIN).await, one.metric(FROM_ORIGIN).await], [bytes as f64, 0.0]);
+        for (reference, layer) in &layers {
+            one.assert_reads(reference, layer).await;
+            assert!(!Bob::called("bob").gets_by_open(&one, &Open::new(reference), None).await);
         }
-        assert!(!note.contains(PASSWORD));
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn without_narrow_tokens_a_node_with_a_login_is_preheated_and_supplies_the_seed() {
-    let registry = FakeRegistry::start_with(UNSCOPED, Ending::Orderly).await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
-    let seed = site.join("seed", Role::Seed).await;
-    let one = site.join("one", Role::Node).await;
-    let secret = PutLogin { image: name.clone(), auth: "cm9ib3Q6aHVudGVyMg==".into(), ..PutLogin::default() };
-    one.client.put_login(secret, SOON).await.unwrap();
-    site.assert_ends(site.preheat_with(&name, "100%", login()).await, "SUCCESS").await;
-    let bytes: u64 = layers.iter().map(|(layer, _)| layer.size).sum();
-    assert_eq!([seed.metric(FROM_ORIGIN).await, one.metric(FROM_ORIGIN).await], [0.0, bytes as f64]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,7 +74,7 @@ impl Vault {
         self.seal_bytes(place, serde_json::to_vec(&login.0).expect("two strings are plain data"))
     }
 
-    pub(crate) fn seal_bytes(&self, place: &str, mut text: Vec<u8>) -> Result<Vec<u8>, VaultError> {
+    pub fn seal_bytes(&self, place: &str, mut text: Vec<u8>) -> Result<Vec<u8>, VaultError> {
         let mut nonce = [0; NONCE_LEN];
         self.random.fill(&mut nonce).map_err(|_| VaultError::Random)?;
         let bound = Aad::from(place.as_bytes());
@@ -90,7 +90,7 @@ impl Vault {
             .map_err(|_| VaultError::Open)
     }
 
-    pub(crate) fn open_bytes(&self, place: &str, sealed: &[u8]) -> Result<Vec<u8>, VaultError> {
+    pub fn open_bytes(&self, place: &str, sealed: &[u8]) -> Result<Vec<u8>, VaultError> {
         let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Open)?;
         let mut text = text.to_vec();
         let bound = Aad::from(place.as_bytes());

@@ -1,13 +1,14 @@
-//! What opens the layers of a private image to peers that have no credential for it: a token of the registry's own token
-//! service, good for reading one repository for some minutes. The credential stays here.
+//! Opens the layers of a private image to peers that have no login for it. They get a token of the registry that allows only pulls
+//! from one repository, or else a [`Grant`] of the manager. Both last for some minutes, and the login stays here.
 
 use std::time::{Duration, Instant};
 
-use d7y_origin::PullAccess;
 use d7y_origin::image::ImageName;
+use d7y_origin::{MAX_LIFE, PullAccess};
 use d7y_proto::scheduler as wire;
 use d7y_types::Sha256Digest;
 
+use super::grants::Grant;
 use super::resolve::{Reader, ResolveError};
 use crate::manager::Manager;
 
@@ -17,7 +18,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// What the peers of one job are given; nothing of it is in the job's row.
 #[derive(Debug, Default)]
 pub(super) struct Access {
-    known: Option<PullAccess>,
+    /// With its end. None where peers need nothing.
+    grant: Option<(wire::PullGrant, Instant)>,
+    is_known: bool,
     /// Never, when nothing ends.
     renew_at: Option<Instant>,
 }
@@ -32,53 +35,49 @@ impl Access {
         manager: &Manager,
         reader: Reader,
         (image, manifest): (&ImageName, Sha256Digest),
+        clusters: Vec<String>,
     ) -> Result<(), ResolveError> {
-        let due = match self.renew_at {
-            Some(at) => Instant::now() >= at,
-            None => self.known.is_none(),
-        };
-        if !due {
+        if self.is_known && self.renew_at.is_none_or(|at| Instant::now() < at) {
             return Ok(());
         }
-        match manager.pull_access(reader, image, manifest).await {
-            Ok((access, _)) => {
-                self.renew_at = match &access {
-                    PullAccess::Token(token) => Some(Instant::now() + token.life() / 2),
-                    PullAccess::Own | PullAccess::Password => None,
-                };
-                self.known = Some(access);
-                Ok(())
-            }
-            Err(error) if error.is_transient() && self.grant(image).is_some() => {
+        let access = match manager.pull_access(reader, image, manifest).await {
+            Ok((access, _)) => access,
+            Err(error) if error.is_transient() && self.grant().is_some() => {
                 self.renew_at = Some(Instant::now() + RETRY_AFTER);
-                Ok(())
+                return Ok(());
             }
-            Err(error) => Err(error),
-        }
+            Err(error) => return Err(error),
+        };
+        let (registry, repository) = (image.registry.clone(), image.repository.clone());
+        let mut grant = wire::PullGrant {
+            registry: registry.clone(),
+            repository: repository.clone(),
+            ..Default::default()
+        };
+        let life = match access {
+            PullAccess::Own => None,
+            PullAccess::Token(token) => {
+                grant.authorization = token.expose().to_owned();
+                Some(token.life())
+            }
+            PullAccess::Password => {
+                let ends = manager.clock.steady().plus(MAX_LIFE).0;
+                let sealed = Grant { reader, registry, repository, manifest, clusters, ends }.seal(manager);
+                (grant.authorization, grant.manager_grant) =
+                    ("Bearer ".to_owned(), sealed.unwrap_or_default());
+                Some(MAX_LIFE)
+            }
+        };
+        self.grant = life.map(|life| (grant, Instant::now() + life));
+        (self.is_known, self.renew_at) = (true, life.map(|life| Instant::now() + life / 2));
+        Ok(())
     }
 
-    /// The token, while it lives.
-    pub fn grant(&self, image: &ImageName) -> Option<wire::PullGrant> {
-        let Some(PullAccess::Token(token)) = &self.known else { return None };
-        let lives_ms = u32::try_from(token.life().as_millis()).unwrap_or(u32::MAX);
-        (lives_ms > 0).then(|| wire::PullGrant {
-            registry: image.registry.clone(),
-            repository: image.repository.clone(),
-            authorization: token.expose().to_owned(),
-            lives_ms,
-        })
-    }
-
-    /// What is to be said of a job that failed although the manager could read the image.
-    pub fn remark(&self, image: &ImageName) -> Option<String> {
-        matches!(self.known, Some(PullAccess::Password)).then(|| {
-            let registry = &image.registry;
-            format!(
-                "{registry} does not issue tokens that are limited to pulling one repository, and the manager \
-                 never sends passwords to peers; on each seed and each selected node, run `docker login \
-                 {registry}`, or set origin.dockerConfig to a file with the credentials; with Harbor, preheat \
-                 with a robot account that can only pull instead"
-            )
-        })
+    /// The grant, while it lives.
+    pub fn grant(&self) -> Option<wire::PullGrant> {
+        let (grant, ends) = self.grant.as_ref()?;
+        let left = ends.saturating_duration_since(Instant::now());
+        let lives_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+        (lives_ms > 0).then(|| wire::PullGrant { lives_ms, ..grant.clone() })
     }
 }

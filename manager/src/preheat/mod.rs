@@ -4,6 +4,7 @@
 //! `warm_up`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
 //! The driver shows the `fleet` and its `nodes` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
 //! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs.
+//! `grants` makes the registry requests of peers that get no token.
 //! Every step can be repeated by any manager, because all state is in the database or at the schedulers.
 
 mod access;
@@ -12,6 +13,7 @@ mod content;
 mod driver;
 mod ending;
 mod fleet;
+mod grants;
 mod holdings;
 mod nodes;
 mod order;
@@ -28,6 +30,7 @@ mod warm_up;
 
 pub(crate) use carry_on::CarryOn;
 pub(crate) use content::{JobContent, Variant};
+pub(crate) use grants::Registries;
 pub(crate) use holdings::{Holdings, announced};
 pub(crate) use order::{
     CANCELLED, DEFAULT_TIMEOUT, Keyring, MAX_TIMEOUT, NEWEST_JOBS, OUT_OF_TIME, REMOVAL, Terms, Unwished,

@@ -6,13 +6,14 @@ use d7y_manager_db::{ANY_JOB, DbError, ExposedLogin, RegistryLogin};
 use d7y_origin::image::{Image, ImageError, ImageName, Platform};
 use d7y_origin::{Login, Origin, OriginError, PullAccess};
 use d7y_types::Sha256Digest;
+use serde::{Deserialize, Serialize};
 
 use super::order::Keyring;
 use crate::channels::chain;
 use crate::manager::Manager;
 
 /// The one for whom a registry is asked.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Reader {
     pub job: i64,
     pub keyring: Keyring,

@@ -122,6 +122,7 @@ impl Run {
         }
         let own = clusters.iter().filter(|cluster| self.target.clusters.contains(&cluster.id));
         let is_blind = own.clone().any(|cluster| cluster.outage.is_some());
+        let names: Vec<String> = own.clone().map(|cluster| cluster.name.clone()).collect();
         let platforms: BTreeSet<_> = own.flat_map(|cluster| self.platforms_in(cluster)).collect();
         let result = match is_removal(&self.row) {
             true => return self.prepare_removal(manager, &image, &platforms).await,
@@ -129,7 +130,9 @@ impl Run {
         };
         self.mismatch = platforms.iter().find_map(|platform| self.content.mismatch(platform));
         let result = match (result, self.manifest()) {
-            (Ok(()), Some(manifest)) => self.access.keep(manager, self.reader(), (&image, manifest)).await,
+            (Ok(()), Some(manifest)) => {
+                self.access.keep(manager, self.reader(), (&image, manifest), names).await
+            }
             (Ok(()), None) => {
                 let why = self.content.first_unavailable().unwrap_or_default().to_owned();
                 // Without a scheduler, the nodes' platforms are not known yet.
@@ -250,7 +253,7 @@ impl Run {
             Verdict::Success => {
                 self.content.first_unavailable().filter(|it| !outcome.note.contains(it)).map(str::to_owned)
             }
-            _ => self.terms.args.image().and_then(|image| self.access.remark(&image)),
+            _ => None,
         };
         let parts = [
             Some(outcome.note).filter(|note| !note.is_empty()),

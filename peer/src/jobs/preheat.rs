@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_identity::Identity;
 use d7y_origin::PullToken;
 use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
@@ -17,6 +18,7 @@ use d7y_store::{Hold, Store};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::delegated::ManagerGrant;
 use super::fetch::Fetch;
 use super::holdings::Holdings;
 use super::job::{self, Job};
@@ -40,14 +42,18 @@ pub struct Preheater {
     holdings: Holdings,
     jobs: Mutex<HashMap<String, Arc<Job>>>,
     queries: Arc<Semaphore>,
+    /// `host:port`.
+    manager: String,
+    identity: Identity,
 }
 
 impl Preheater {
-    pub fn new(observed: Observed, store: &Arc<Store>) -> Arc<Self> {
+    pub fn new(observed: Observed, store: &Arc<Store>, manager: &str, identity: &Identity) -> Arc<Self> {
         let (services, queries) = (observed.services.clone(), Arc::new(Semaphore::new(MAX_QUERIES)));
         let holdings =
             Holdings { store: store.clone(), role: services.profile.role, keeping: Arc::default() };
-        Arc::new(Self { services, observed, holdings, jobs: Mutex::default(), queries })
+        let (manager, identity) = (manager.to_owned(), identity.clone());
+        Arc::new(Self { services, observed, holdings, jobs: Mutex::default(), queries, manager, identity })
     }
 
     /// Takes orders for as long as the peer runs.
@@ -76,6 +82,11 @@ impl Preheater {
 
     fn take(&self, grant: PullGrant) {
         let life = Duration::from_millis(u64::from(grant.lives_ms));
+        if !grant.manager_grant.is_empty() {
+            let (manager, identity) = (self.manager.clone(), self.identity.clone());
+            let delegate = Arc::new(ManagerGrant { manager, identity, grant: grant.clone() });
+            return self.services.origin.add_delegate(&grant.registry, &grant.repository, delegate, life);
+        }
         let Some(token) = PullToken::new(&grant.authorization, life) else {
             tracing::warn!(registry = grant.registry, "ignoring a malformed registry token for a preheat");
             return;

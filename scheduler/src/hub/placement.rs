@@ -39,8 +39,11 @@ impl Hub {
         if known || !peers.is_empty() {
             let orders = state.preheats.want(wanted, peers, now)?;
             // The grant goes first, or the registry would refuse the peers.
-            if let Some((grant, peers)) = grant.and_then(|grant| state.preheats.grant(&job, grant)) {
+            if let Some((grant, peers)) = grant.clone().and_then(|grant| state.preheats.grant(&job, grant)) {
                 state.tell_grant(&grant, peers);
+            } else if let Some(grant) = grant.filter(|_| !orders.is_empty()) {
+                // These peers have joined a job that is running.
+                state.tell_grant(&Arc::new(grant), orders.iter().map(|(peer, _)| peer.clone()).collect());
             }
             for (peer, order) in orders {
                 match state.sessions.get(&peer) {

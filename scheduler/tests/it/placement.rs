@@ -1,4 +1,6 @@
-use d7y_proto::scheduler::{PreheatReport, PreheatRequest};
+use d7y_proto::scheduler::placement_client::PlacementClient;
+use d7y_proto::scheduler::scheduler_message::Message as Heard;
+use d7y_proto::scheduler::{PreheatReport, PreheatRequest, PullGrant, Role, Scope};
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -7,6 +9,29 @@ use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
 use crate::cluster::{Cluster, PATIENCE};
+
+#[tokio::test]
+async fn a_peer_that_joins_a_running_preheat_gets_its_grant() {
+    let cluster = Cluster::start().await;
+    let server = Endpoint::from_shared(format!("http://{}", cluster.addresses.server)).unwrap();
+    let mut manager = PlacementClient::new(server.connect().await.unwrap());
+    let grant = PullGrant {
+        authorization: "Bearer ".into(),
+        manager_grant: vec![1],
+        lives_ms: 300_000,
+        ..PullGrant::default()
+    };
+    let (job, scope) = ("1".to_owned(), Scope::SingleSeed.into());
+    let mut request =
+        PreheatRequest { job, image: vec![0; 32], scope, grant: Some(grant), ..PreheatRequest::default() };
+    for name in ["first", "later"] {
+        let mut peer = cluster.join(name, Role::Node).await;
+        request.peers.push(name.into());
+        manager.preheat(request.clone()).await.unwrap();
+        let heard = peer.hear().await;
+        assert!(matches!(&heard, Ok(Some(Heard::Grant(grant))) if grant.manager_grant == [1]), "{heard:?}");
+    }
+}
 
 /// Each may be of 4 MiB, and would be kept for as long as whoever asks likes.
 #[tokio::test]

@@ -79,7 +79,7 @@ impl Run {
             // The scheduler requires one, and ignores it where peers are named.
             scope: wire::Scope::SingleSeed.into(),
             peers,
-            grant: self.terms.args.image().and_then(|image| self.access.grant(&image)),
+            grant: self.access.grant(),
             pin_until: self.terms.args.pin_seconds(),
             keep_seconds: self.terms.keep_seconds,
             wants_blobs: view.wants_blobs(),
