@@ -39,6 +39,10 @@ uninstall: false
 # Otherwise those pods do not start.
 origin: {}
 
+# Names of kubernetes.io/dockerconfigjson Secrets in the release's namespace, for the warm-up list, waiting pods, schedules and other preheats.
+# Only the manager mounts them. The author of any pod can have a seed cache what they can read. See docs/how-to/registries.md.
+pullSecrets: []
+
 # PEM certificates of the registries' CAs, which the manager and the seeds trust besides the public ones: `--set-file registryCA=ca.pem`.
 # Pods need none, because nodes use containerd's settings and supply the seeds. Preheats need it.
 registryCA: ""
@@ -63,7 +67,7 @@ manager:
   pendingPods:
     # A seed fetches the images and public models of pods that wait for a node. The manager may then read the pods of all namespaces.
     enabled: true
-    # Use the manager's registry logins for these images. The author of any pod can then have a seed cache what those logins can read.
+    # Also use the logins in the manager's database for these images. The author of any pod can then have a seed cache what those logins can read.
     storedLogins: false
   config: {}
   # The chart's Jobs get the same limits.

@@ -54,6 +54,9 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// How the manager connects to registries to resolve image names.
     pub origin: OriginConfig,
+    /// Files with registry logins in the format of `docker login`, for all preheats except those of tenants. They are read for each
+    /// job, and a missing file is skipped. The Helm chart sets this key.
+    pub pull_secrets: Vec<PathBuf>,
     pub log: LogConfig,
     pub tracing: TracingConfig,
     pub shutdown: ShutdownConfig,
@@ -243,6 +246,7 @@ impl Default for Config {
             hosts: HostsConfig::default(),
             cluster: ClusterConfig::default(),
             origin: OriginConfig::default(),
+            pull_secrets: Vec::new(),
             log: LogConfig::default(),
             tracing: TracingConfig::default(),
             shutdown: ShutdownConfig::default(),

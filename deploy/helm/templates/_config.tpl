@@ -20,6 +20,7 @@
 {{- if $manager.database.existingSecret }}
   {{- $_ = merge $own (dict "database" (dict "urlFile" "/etc/d7y/database-url") "directory" "/dev/shm/manager") }}
 {{- end }}
+{{- range .Values.pullSecrets }}{{ $_ = set $own "pullSecrets" (append (dig "pullSecrets" list $own) (print "/etc/d7y/pull-secrets/" .)) }}{{ end }}
 {{- if $manager.tlsSecret }}{{ $_ = merge $own.rest (dict "certificate" "/etc/d7y/tls.crt" "key" "/etc/d7y/tls.key") }}{{ end }}
 {{- mergeOverwrite $own (deepCopy $manager.config) | toJson }}
 {{- end }}

@@ -18,6 +18,10 @@
 {{- with $manager.tlsSecret }}
   {{- $sources = append $sources (dict "secret" (dict "name" .)) }}
 {{- end }}
+{{- range .Values.pullSecrets }}
+  {{- $items := list (dict "key" ".dockerconfigjson" "path" (print "pull-secrets/" .)) }}
+  {{- $sources = append $sources (dict "secret" (dict "name" . "optional" true "items" $items)) }}
+{{- end }}
 {{- $_ = set $pod "sources" $sources -}}
 apiVersion: apps/v1
 kind: Deployment

@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn a_grant_opens_one_repository_until_it_ends() {
         let grant = Grant {
-            reader: Reader { job: 1, keyring: Keyring::All },
+            reader: Reader::of_user(1, Keyring::All),
             registry: "R.example".into(),
             repository: "app".into(),
             manifest: Sha256Digest([0; 32]),

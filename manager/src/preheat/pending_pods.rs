@@ -240,7 +240,7 @@ impl PendingPods {
         // A listing counts as a job even if none follows, so that the same limits apply.
         self.started.extend(started.take_if(|_| is_model));
         let Some((args, resolved)) = resolved else { return Ok(self.app.clock.wall()) };
-        // A tenant's reach gives the job none of the manager's logins.
+        // A tenant's reach keeps the stored credentials and `origin.dockerConfig` from the job.
         let reach = if self.config.stored_logins { Reach::Whole } else { Reach::Only(vec![cluster]) };
         let wish = Wish {
             clusters: vec![cluster],
@@ -306,14 +306,6 @@ impl PendingPods {
 pub(super) fn has_waited_enough(job: &job::Model, now: Timestamp) -> bool {
     job.cause.as_ref().is_some_and(|cause| cause.starts_with(CAUSE))
         && job.created_at < now.minus(REGISTRY_TIMEOUT).0
-}
-
-/// The advice for a job that its registry has refused, if a pod has caused the job.
-pub(super) fn login_advice(job: &job::Model) -> Option<&'static str> {
-    job.cause.as_ref().filter(|cause| cause.starts_with(CAUSE)).map(|_| {
-        "the manager lacks a login, and does not read a pod's pull secrets; store a credential on the console's Registries page, \
-         and set pendingPods.storedLogins: true"
-    })
 }
 
 /// True once Kubernetes has found no node for the pod. A pod that gets one at once pulls its images itself.

@@ -12,11 +12,23 @@ use super::order::Keyring;
 use crate::channels::chain;
 use crate::manager::Manager;
 
+pub(super) const LOGIN_ADVICE: &str = "the manager lacks a login that works; run `docker login` before `d7y preheat`, or, unless \
+    you are a tenant, name a pull secret in the chart's value pullSecrets or run `d7y registry-credential create`";
+
 /// The one for whom a registry is asked.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Reader {
     pub job: i64,
     pub keyring: Keyring,
+    /// The job's cluster, if no user has started the job. Such a job may use the cluster's logins, whatever its keyring is.
+    pub started_by: Option<i64>,
+}
+
+impl Reader {
+    /// The reader for a job or a request of a user.
+    pub fn of_user(job: i64, keyring: Keyring) -> Self {
+        Self { job, keyring, started_by: None }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -37,11 +49,6 @@ impl ResolveError {
 
     /// One sentence for whoever asked for the preheat: what is wrong, and what to do.
     pub fn sentence(&self) -> String {
-        self.sentence_with(None)
-    }
-
-    /// The same with other advice for a missing login.
-    pub fn sentence_with(&self, advice: Option<&str>) -> String {
         match self {
             Self::Image(ImageError::Origin(OriginError::Unauthorized {
                 registry,
@@ -49,11 +56,7 @@ impl ResolveError {
                 status,
                 ..
             })) => {
-                let advice = advice.unwrap_or(
-                    "give the preheat a user and a password, or, unless you are a tenant, store a credential for it with \
-                     `d7y registry-credential create`, which also replaces a wrong one",
-                );
-                format!("{registry} refused access to {repository} ({status}); {advice}")
+                format!("{registry} refused access to {repository} ({status}); {LOGIN_ADVICE}")
             }
             Self::Image(ImageError::Origin(error)) => chain(&error.clone().classified()),
             other => chain(other),
@@ -108,6 +111,14 @@ impl Manager {
                 Ok(login) => logins.extend(login.as_ref().map(shown)),
                 Err(DbError::Vault(_)) if !logins.is_empty() => {}
                 Err(error) => return Err(ResolveError::Credential(error)),
+            }
+        }
+        if has_all || reader.started_by.is_some() {
+            for file in &self.config.pull_secrets {
+                match self.origin.login_in(file, &registry).await {
+                    Ok(login) => logins.extend(login),
+                    Err(error) => tracing::warn!("skipping a pull secret: {error}"),
+                }
             }
         }
         let with = |login: Option<Login>| match (has_all, login) {

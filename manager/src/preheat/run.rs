@@ -17,12 +17,14 @@ use d7y_types::Sha256Digest;
 
 use super::access::Access;
 use super::content::JobContent;
-use super::order::{Missed, OUT_OF_TIME, Terms, is_removal};
-use super::pending_pods::{has_waited_enough, login_advice};
+use super::order::{Keyring, Missed, OUT_OF_TIME, Terms, is_removal};
+use super::pending_pods::has_waited_enough;
 use super::place::Seen;
 use super::placed::Placed;
 use super::request::MAX_IPS;
 use super::resolve::{Reader, ResolveError};
+use super::schedules;
+use super::warm_up::NOBODY;
 use crate::manager::Manager;
 
 /// The pause before a registry that has failed is asked again for a job that has begun.
@@ -153,7 +155,7 @@ impl Run {
             Err(error) if error.is_transient() && !has_waited_enough(&self.row, manager.clock.wall()) => {
                 self.wait_to_begin(error.sentence())
             }
-            Err(error) => Prepared::Fails(error.sentence_with(login_advice(&self.row))),
+            Err(error) => Prepared::Fails(error.sentence()),
         })
     }
 
@@ -397,7 +399,10 @@ impl Run {
     }
 
     fn reader(&self) -> Reader {
-        Reader { job: self.row.id, keyring: self.terms.keyring }
+        let (job, keyring) = (self.row.id, self.terms.keyring);
+        let is_scheduled = self.row.cause.as_ref().is_some_and(|cause| cause.starts_with(schedules::CAUSE));
+        let is_automatic = self.row.user_id == NOBODY || (is_scheduled && keyring == Keyring::All);
+        Reader { job, keyring, started_by: self.target.clusters.first().copied().filter(|_| is_automatic) }
     }
 
     fn waiting(&self, (cluster, peer): &PeerKey, task: usize, now: i64) -> Placement {

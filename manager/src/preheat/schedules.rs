@@ -19,6 +19,8 @@ use crate::auth::rights::{Rights, may_act_unattended};
 use crate::channels::log_failure;
 use crate::manager::Manager;
 
+/// The beginning of the causes of these jobs.
+pub(super) const CAUSE: &str = "schedule ";
 /// The most by which a job is late.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Between two looks for times that a wrong clock has set; also the most by which two right ones differ.
@@ -112,7 +114,7 @@ impl Manager {
         let ScheduleArgs { args, mut known_tags } =
             serde_json::from_str(&row.args).map_err(|_| malformed())?;
         let Some(followed) = Followed::of(&args.url) else {
-            return self.job_for(format!("schedule {} {}", row.id, row.next_at), row, args).await;
+            return self.job_for(format!("{CAUSE}{} {}", row.id, row.next_at), row, args).await;
         };
         let keyring = Keyring::of(&Reach::of(&self.user_of(row).await?));
         let listed = self.matching_tags(&followed, keyring).await?;
@@ -122,9 +124,8 @@ impl Manager {
         let new: Vec<_> = listed.iter().filter(|tag| !known_tags.contains(&tags::hash(tag))).collect();
         for tag in new.into_iter().take(MAX_TAGS_AT_ONCE) {
             let args = PreheatArgs { url: followed.with_tag(tag), ..args.clone() };
-            run = self
-                .job_for(format!("schedule {} tag {}", row.id, tags::hash(tag)), &unblocked, args)
-                .await?;
+            run =
+                self.job_for(format!("{CAUSE}{} tag {}", row.id, tags::hash(tag)), &unblocked, args).await?;
             known_tags.insert(tags::hash(tag));
         }
         // A listing may be incomplete, so missing tags are forgotten only for lack of room.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::order::{Keyring, Unwished};
 use super::request::PreheatArgs;
-use super::resolve::Reader;
+use super::resolve::{LOGIN_ADVICE, Reader};
 use crate::channels::chain;
 use crate::manager::Manager;
 
@@ -89,7 +89,7 @@ impl Manager {
             tags: Option<Vec<String>>,
         }
         let name = &followed.name;
-        let origins = self.origins_for(Reader { job: ANY_JOB, keyring }, name).await;
+        let origins = self.origins_for(Reader::of_user(ANY_JOB, keyring), name).await;
         let mut origins = origins.map_err(|error| error.sentence())?;
         let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
         let mut listed = 0;
@@ -100,9 +100,7 @@ impl Manager {
             match answer.status {
                 StatusCode::OK => {}
                 status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-                    return Err(format!(
-                        "the registry wants a login ({status}); unless you are a tenant, store a credential for it on the console's Registries page"
-                    ));
+                    return Err(format!("the registry wants a login ({status}); {LOGIN_ADVICE}"));
                 }
                 status @ StatusCode::NOT_FOUND => {
                     return Err(format!(

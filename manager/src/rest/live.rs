@@ -293,8 +293,7 @@ pub(super) async fn image(
         .filter(|text| !text.is_empty())
         .map_or_else(|| Ok(Platform::own()), |text| text.parse());
     let platform = platform.map_err(|error| ApiError::bad(format!("{error}")))?;
-    let image =
-        app.resolve(Reader { job: ANY_JOB, keyring: Keyring::of(&caller.reach) }, &name, &platform).await;
+    let image = app.resolve(Reader::of_user(ANY_JOB, Keyring::of(&caller.reach)), &name, &platform).await;
     let image = image.map_err(|error| ApiError::new(StatusCode::FAILED_DEPENDENCY, error.sentence()));
     let view = image.map(|image| LiveImage {
         name: name.to_string(),

@@ -132,12 +132,39 @@ async fn a_tenant_reads_a_registry_with_his_own_login_alone() {
     for (job, expected) in (1..).zip([true, false, false, true, false, false]) {
         let keyring = Terms::of(&api.manager.db.job(job).await.unwrap().unwrap()).unwrap().keyring;
         let (name, platform) = (image.parse().unwrap(), "linux/amd64".parse().unwrap());
-        let read = api.manager.resolve(crate::preheat::Reader { job, keyring }, &name, &platform).await;
+        let read = api.manager.resolve(crate::preheat::Reader::of_user(job, keyring), &name, &platform).await;
         assert_eq!(read.is_ok(), expected, "job {job}");
     }
     let layers = format!("GET images?name={image}");
     api.expect(200, &layers, &root, Value::Null).await;
     api.expect(424, &layers, &tenant, Value::Null).await;
+}
+
+#[tokio::test]
+async fn pull_secrets_are_read_for_each_job_and_never_for_a_tenant() {
+    use d7y_origin::testing::{Access, Ending, FakeRegistry};
+
+    use crate::preheat::{Keyring, Reader};
+    let registry = FakeRegistry::start_with(Access::Basic("robot", "secret"), Ending::Orderly).await;
+    registry.add_image("app", "1", &[]);
+    let (mut api, host) = (Api::new().await, registry.host());
+    let files = ["missing", "malformed", "rotated"].map(|name| api._directory.path().join(name));
+    Arc::get_mut(&mut api.manager).unwrap().config.pull_secrets = files.to_vec();
+    std::fs::write(&files[1], "{").unwrap();
+    let (admin, tenant) = (Reader::of_user(1, Keyring::All), Reader::of_user(1, Keyring::Own));
+    let of_pod = Reader { started_by: Some(1), ..tenant };
+    let (name, platform) = (format!("{host}/app:1").parse().unwrap(), "linux/amd64".parse().unwrap());
+    for (password, reader, expected) in
+        [("old", admin, false), ("secret", admin, true), ("secret", of_pod, true), ("secret", tenant, false)]
+    {
+        let secret = json!({ "auths": { &host: { "username": "robot", "password": password } } });
+        std::fs::write(&files[2], secret.to_string()).unwrap();
+        assert_eq!(
+            api.manager.resolve(reader, &name, &platform).await.is_ok(),
+            expected,
+            "{password} {reader:?}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ async fn a_login_that_cannot_be_read_now_ends_no_job() {
     let api = Api::new().await;
     api.manager.db.clone().close().await.unwrap();
     let (name, platform) = ("127.0.0.1:1/app".parse().unwrap(), "linux/amd64".parse().unwrap());
-    let read = api.manager.resolve(Reader { job: 1, keyring: Keyring::All }, &name, &platform).await;
+    let read = api.manager.resolve(Reader::of_user(1, Keyring::All), &name, &platform).await;
     let error = read.unwrap_err();
     assert!(error.sentence().contains("database is down") && error.is_transient(), "{error:?}");
 }
