@@ -55,7 +55,7 @@ pub struct Pod {
     pub tolerations: Vec<Toleration>,
     /// The pod's resource requests, in thousandths of each resource's unit.
     pub requests: BTreeMap<String, u64>,
-    /// A RuntimeClass may add tolerations, so the taints of node pools keep such a pod off no Node.
+    /// The pod's RuntimeClass is unknown. It may add tolerations, so the taints of node pools keep the pod off no Node.
     pub has_runtime_class: bool,
     /// The seeds are enough if no node can run the pod. An empty pool looks the same as a mistyped selector.
     pub allow_no_nodes: bool,
@@ -82,6 +82,17 @@ impl Node {
 impl Pod {
     /// The reason why the scheduler would never put this pod on the Node, such as `has the taint gpu`.
     pub fn refusal(&self, node: &Node) -> Option<String> {
+        let taint = self.untolerated(node).map(|taint| format!("has the taint {}", taint.key));
+        taint.or_else(|| self.shortage(node).map(|name| format!("has too little {name}")))
+    }
+
+    /// A resource of which the Node has too little, if its taints would admit the pod.
+    pub(crate) fn shortage(&self, node: &Node) -> Option<&String> {
+        let exceeds = |(name, amount): &(&String, &u64)| *amount > node.allocatable.get(*name).unwrap_or(&0);
+        self.requests.iter().find(exceeds).map(|(name, _)| name).filter(|_| self.untolerated(node).is_none())
+    }
+
+    fn untolerated<'a>(&self, node: &'a Node) -> Option<&'a Taint> {
         let tolerates = |taint: &&Taint| {
             let is_of_pool =
                 !taint.key.starts_with("node.kubernetes.io/") && !NO_WORKER.contains(&taint.key.as_str());
@@ -92,9 +103,6 @@ impl Pod {
                         && (it.operator == "Exists" || it.value == taint.value)
                 })
         };
-        let exceeds = |(name, amount): &(&String, &u64)| *amount > node.allocatable.get(*name).unwrap_or(&0);
-        let taint = node.taints.iter().find(|taint| !tolerates(taint));
-        let taint = taint.map(|taint| format!("has the taint {}", taint.key));
-        taint.or_else(|| self.requests.iter().find(exceeds).map(|(name, _)| format!("has too little {name}")))
+        node.taints.iter().find(|taint| !tolerates(taint))
     }
 }

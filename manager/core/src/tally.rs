@@ -214,6 +214,11 @@ impl Outcome {
         parts.extend((lacks_d7y && verdict != Verdict::Success && is_short).then(|| WITHOUT_D7Y.to_owned()));
         let left_out = tallies.iter().flat_map(|tally| tally.target.left_out(tally.cluster));
         parts.extend(name_some(left_out).map(|it| format!("left out, because they do not run d7y: {it}")));
+        let too_small = tallies.iter().flat_map(|tally| tally.target.too_small(tally.cluster));
+        parts.extend(
+            name_some(too_small)
+                .map(|it| format!("left out, because they have too little of a resource: {it}")),
+        );
         parts.extend(name_some(unchecked.clone()).map(|names| {
             format!("not checked again, because the peer or its scheduler is of an older release, so the finished download counts: {names}")
         }));

@@ -134,6 +134,14 @@ impl Target {
         peers.map(|(name, _)| name.as_str())
     }
 
+    /// The Nodes that only a resource excludes, each with that resource.
+    pub(crate) fn too_small<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = String> {
+        cluster.peers.iter().filter_map(move |(name, peer)| {
+            let node = peer.node.as_ref().filter(|_| peer.role == Role::Node && self.matches(peer))?;
+            Some(format!("{name} ({})", self.pod.as_ref()?.shortage(node)?))
+        })
+    }
+
     /// The reason why no node is a candidate.
     pub(crate) fn why_no_node(&self, cluster: &Cluster) -> String {
         let refusal = |(name, peer): (&String, &Peer)| {

@@ -255,6 +255,28 @@ fn a_cluster_without_peers_fails_soon() {
 }
 
 #[test]
+fn the_note_names_nodes_that_only_a_resource_excludes() {
+    let pod = Pod { requests: [("a.io/gpu".to_owned(), 2000)].into(), ..Pod::default() };
+    let target = Target { pod: Some(pod), ..target(Scope::AllPeers, Some(100), "") };
+    let mut cluster = cluster("Sabcd", "");
+    for (name, amount, is_tainted) in
+        [("a", 2000, false), ("b", 1000, false), ("c", 0, false), ("d", 0, true)]
+    {
+        let (allocatable, taints) =
+            ([("a.io/gpu".to_owned(), amount)].into(), Vec::from_iter(is_tainted.then(Taint::default)));
+        Arc::make_mut(&mut cluster.peers).get_mut(name).unwrap().node =
+            Some(Node { allocatable, taints, ..Node::default() });
+    }
+    let gate = Gate::new(vec![target], Sha256Digest([7; 32]), Failure::AtOnce);
+    let mut script = Script { gate, cluster, answers: BTreeMap::new() };
+    script.report(0, "Sa", &Progress::Done);
+    assert_eq!(
+        script.at(0),
+        ["0 Success 1+1: left out, because they have too little of a resource: b (a.io/gpu), c (a.io/gpu)"]
+    );
+}
+
+#[test]
 fn nodes_count_by_their_taints_and_agents() {
     let with_pod = Target { pod: Some(Pod::default()), ..target(Scope::AllPeers, Some(100), "") };
     let by_name = target(Scope::AllPeers, Some(100), "");
