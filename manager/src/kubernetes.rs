@@ -1,4 +1,4 @@
-//! Asks Kubernetes whom a service account token belongs to, and which Nodes exist (`docs/adr/0042`).
+//! Asks Kubernetes whom a service account token belongs to, and which Nodes and classes exist (`docs/adr/0042`).
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -16,6 +16,8 @@ use crate::config::Config;
 const AUDIENCE: &str = "d7y";
 /// Shorter than the 10 s that an applicant waits. A review also occupies one of the turns that renewals need.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
+/// Shorter than the 5 s that `d7y preheat` waits for its settings.
+const CLASSES_TIMEOUT: Duration = Duration::from_secs(3);
 /// A caller chooses a token's lifetime. A long one would outlast the caller's RoleBinding.
 const MAX_PREHEAT_TOKEN_SECONDS: u64 = 3600;
 
@@ -70,6 +72,26 @@ impl Kubernetes {
         self.client.list_with("/api/v1/nodes", read).await
     }
 
+    /// The parts of each RuntimeClass that decide where a pod runs.
+    pub async fn runtime_classes(&self) -> Option<Vec<Value>> {
+        let read = |it: &Value| json!({ "metadata": { "name": it["metadata"]["name"] }, "scheduling": it["scheduling"], "overhead": it["overhead"] });
+        Some(self.classes("/apis/node.k8s.io/v1/runtimeclasses").await?.iter().map(read).collect())
+    }
+
+    /// The extended resources that DeviceClasses provide. Each class also has an implicit one.
+    pub async fn device_class_resources(&self) -> Option<Vec<String>> {
+        let mut names = Vec::new();
+        for class in self.classes("/apis/resource.k8s.io/v1/deviceclasses").await? {
+            names.extend(class["spec"]["extendedResourceName"].as_str().map(str::to_owned));
+            names.extend(
+                class["metadata"]["name"]
+                    .as_str()
+                    .map(|it| format!("deviceclass.resource.kubernetes.io/{it}")),
+            );
+        }
+        Some(names)
+    }
+
     /// True for a short-lived token of the service account for preheats. Kubernetes' RBAC decides who can get one.
     pub async fn may_preheat(&self, token: &str) -> Result<bool, ReviewError> {
         if lifetime(token).is_none_or(|seconds| seconds > MAX_PREHEAT_TOKEN_SECONDS) {
@@ -80,6 +102,22 @@ impl Kubernetes {
         match status.unwrap_or(Err(ReviewError::Timeout)) {
             Err(ReviewError::Rejected) => Ok(false),
             status => Ok(status?["user"]["username"] == format!("{namespace}:{PREHEAT_ACCOUNT}")),
+        }
+    }
+
+    /// Returns None if the list is unavailable. A Kubernetes release without the API has no such objects.
+    async fn classes(&self, collection: &str) -> Option<Vec<Value>> {
+        match tokio::time::timeout(CLASSES_TIMEOUT, self.client.list(collection, "")).await {
+            Ok(Ok(classes)) => Some(classes),
+            Ok(Err(d7y_kubernetes::Error::Status { code: 404, .. })) => Some(Vec::new()),
+            failed => {
+                tracing::warn!(
+                    collection,
+                    ?failed,
+                    "failed to list Kubernetes classes; gates of pods that may use them require all nodes"
+                );
+                None
+            }
         }
     }
 

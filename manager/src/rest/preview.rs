@@ -1,10 +1,11 @@
-//! The facts that `d7y preheat` needs before it starts jobs: the cluster's hub, and for `--dry-run` the nodes.
+//! The facts that `d7y preheat` needs before it starts jobs: the cluster's hub and classes, and for `--dry-run` the nodes.
 
 use axum::Json;
 use axum::extract::State;
 use d7y_manager_core::{Pod, Scope, Target};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::access::Call;
 use super::body::Sent;
@@ -15,11 +16,15 @@ use crate::manager::App;
 /// A command has no more images and models.
 const MAX_WORKLOADS: usize = 1024;
 
-/// The settings that a client needs to name files as the nodes do.
+/// The settings that a client needs to name files as the nodes do, and to find a pod's nodes.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct PreheatSettings {
     /// The hub for `hf://`.
     hub_endpoint: String,
+    /// The Kubernetes RuntimeClasses, each with its name, `scheduling` and `overhead`. Null if the manager cannot list them.
+    runtime_classes: Option<Vec<Value>>,
+    /// The extended resources that Kubernetes DeviceClasses provide. Null if the manager cannot list them.
+    device_class_resources: Option<Vec<String>>,
 }
 
 /// Workloads whose nodes are wanted.
@@ -49,7 +54,15 @@ pub(super) struct WorkloadNode {
 }
 
 pub(super) async fn settings(State(app): State<App>) -> Json<PreheatSettings> {
-    Json(PreheatSettings { hub_endpoint: app.config.hub_endpoint().to_owned() })
+    let (runtime_classes, device_class_resources) = match &app.kubernetes {
+        Some(it) => tokio::join!(it.runtime_classes(), it.device_class_resources()),
+        None => (None, None),
+    };
+    Json(PreheatSettings {
+        hub_endpoint: app.config.hub_endpoint().to_owned(),
+        runtime_classes,
+        device_class_resources,
+    })
 }
 
 /// Returns one list for each workload.
