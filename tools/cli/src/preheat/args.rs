@@ -46,6 +46,9 @@ pub struct Args {
     /// Directory whose kustomization kubectl builds, in place of -f
     #[arg(short, long, value_name = "DIRECTORY", group = "manifests")]
     pub kustomize: Option<PathBuf>,
+    /// Namespace of the manifests' objects that have none, for their pull secrets. Default: that of the kubeconfig's context
+    #[arg(short, long, value_name = "NAME", requires = "manifests", value_parser = kubernetes::namespace)]
+    pub namespace: Option<String>,
     /// Workload, image or model of the manifests to leave out, such as Job/migrate or 'registry.example/debug*'. Can be repeated
     #[arg(long, value_name = "GLOB", requires = "manifests", value_parser = |text: &str| GlobBuilder::new(text).case_insensitive(true).build())]
     pub skip: Vec<Glob>,
@@ -108,7 +111,7 @@ pub struct Args {
     pub manager: At,
     #[command(flatten)]
     pub kubernetes: kubernetes::Flags,
-    /// Registry user for private images. Needs --password-stdin
+    /// Registry user for private images. Needs --password-stdin. Default: your Docker login, or the pods' pull secrets
     #[arg(long, value_name = "NAME", requires = "password_stdin")]
     pub username: Option<String>,
     /// Read the registry's password from standard input
@@ -164,7 +167,7 @@ impl Args {
         }
         ensure!(
             !self.filename.iter().any(|file| file == Path::new("-")),
-            "-f - and --password-stdin both read standard input; write the manifests to a file, or store the login with `d7y registry-credential create`"
+            "-f - and --password-stdin both read standard input; use `-f <(helm template ...)`, or run `docker login` instead"
         );
         crate::login::password("the registry", true).map(Some)
     }

@@ -13,7 +13,7 @@ use super::wanted::{Wanted, Wishlist};
 use crate::manager::Api;
 
 pub async fn run(api: &Api, args: &Args, list: &Wishlist) -> Result<ExitCode> {
-    let workload = |it: &Wanted| json!({ "selector": it.selector, "pod": it.pod, "allow_nodes_without_d7y": args.allow_nodes_without_d7y });
+    let workload = |it: &Wanted| json!({ "selector": it.selector, "pod": it.pod, "allow_nodes_without_d7y": it.allows_nodes_without_d7y(args) });
     let request =
         json!({ "clusters": args.cluster, "workloads": Vec::from_iter(list.wanted.iter().map(workload)) });
     let answer = api.post("/api/v1/preheat-nodes", &request).await.context("cannot list the nodes")?;
@@ -30,7 +30,7 @@ pub async fn run(api: &Api, args: &Args, list: &Wishlist) -> Result<ExitCode> {
             (names, ..) => names,
         };
         table.push([shown(&wanted.name), wanted.used_by.join(","), names]);
-        rows.push(json!({ "image": shown(&wanted.name), "workloads": wanted.used_by, "nodes": nodes }));
+        rows.push(json!({ "image": shown(&wanted.name), "workloads": wanted.used_by, "nodes": nodes, "unknown_rules": wanted.unknown }));
     }
     args.output.print(&rows.into(), &aligned(&table, 3))?;
     eprintln!(

@@ -1,7 +1,8 @@
 //! Finds the images and models that Kubernetes manifests deploy, for `d7y preheat -f`.
 //!
 //! `inputs` reads the text, `documents` and `yaml` parse it, and `pods` finds the pod specs in it, after `kserve` has added its own.
-//! `selectors` and `needs` say on which nodes a pod may run, and `models` reads its model volumes. [`find`] collects the results.
+//! `selectors` and `needs` say on which nodes a pod may run, and `unknown` finds the rules that they cannot evaluate. `models` reads its
+//! model volumes, and `secrets` its pull secrets. [`find`] collects the results.
 
 mod documents;
 pub mod inputs;
@@ -9,10 +10,14 @@ mod kserve;
 mod models;
 mod needs;
 mod pods;
+pub mod secrets;
 mod selectors;
 #[cfg(test)]
 mod tests;
+mod unknown;
 mod yaml;
+
+use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use d7y_command::files::Choice;
@@ -23,6 +28,7 @@ use serde_json::Value;
 
 use self::documents::Document;
 use self::pods::{Pod, items, text};
+use self::secrets::PullSecrets;
 use super::wanted::Wanted;
 
 /// Each item needs at least one job, and a peer is checked for at most this many jobs at once.
@@ -35,6 +41,11 @@ pub struct Found {
     /// In the order of the input. No two have the same name, choice and nodes.
     pub items: Vec<Wanted>,
     pub unusable: Vec<Unusable>,
+    /// The custom resources in which nothing was found.
+    pub opaque: Vec<String>,
+    pub secrets: PullSecrets,
+    /// The RuntimeClasses of the input, and then those of the cluster.
+    classes: Vec<Value>,
     /// The patterns of `--skip`, and whether each has matched.
     skips: Vec<(GlobMatcher, bool)>,
 }
@@ -50,10 +61,12 @@ pub struct Unusable {
 /// A container or a volume, with the name and the flags of its image or model, or the reason why it has none.
 type Content = (String, Result<(String, Choice), String>);
 
-/// The result has at least one item.
-pub fn find(mut documents: Vec<Document>, choice: &Choice, skips: &[Glob]) -> Result<Found> {
+/// `classes` lists the cluster's RuntimeClasses. The result has at least one item.
+pub fn find(mut documents: Vec<Document>, classes: &Value, choice: &Choice, skips: &[Glob]) -> Result<Found> {
     let skips = skips.iter().map(|glob| (glob.compile_matcher(), false)).collect();
-    let mut found = Found { skips, ..Found::default() };
+    let own = documents.iter().map(|it| &it.object).filter(|it| it["kind"] == "RuntimeClass");
+    let mut found =
+        Found { skips, classes: own.chain(items(classes)).cloned().collect(), ..Found::default() };
     kserve::expand(&mut documents);
     for document in &documents {
         found.add_document(document, choice)?;
@@ -72,6 +85,8 @@ pub fn find(mut documents: Vec<Document>, choice: &Choice, skips: &[Glob]) -> Re
 impl Found {
     fn add_document(&mut self, document: &Document, choice: &Choice) -> Result<()> {
         let (used_by, pods) = (&pods::name_of(document), pods::find(&document.object));
+        self.secrets.add_object(&document.object);
+        self.opaque.extend((pods.is_empty() && pods::is_custom(&document.object)).then(|| used_by.clone()));
         if !pods.is_empty() && self.is_skipped(&[used_by]) {
             self.skip(used_by, "--skip leaves it out".to_owned(), false);
             return Ok(());
@@ -80,7 +95,12 @@ impl Found {
             match pod {
                 Pod::Spec { spec, is_built_in } => {
                     let contents = self.contents(used_by, spec, is_built_in, choice);
-                    self.add_pod(used_by, spec, document.object["kind"] == "DaemonSet", contents)?;
+                    self.add_pod(
+                        document,
+                        spec,
+                        unknown::rules(&document.object, spec, is_built_in),
+                        contents,
+                    )?;
                 }
                 Pod::Skipped(why) => self.skip(used_by, why, false),
                 Pod::Invalid(why) => self.skip(used_by, why, true),
@@ -91,12 +111,19 @@ impl Found {
 
     fn add_pod(
         &mut self,
-        used_by: &str,
+        document: &Document,
         spec: &Value,
-        is_daemon: bool,
+        mut unknown: BTreeSet<String>,
         contents: Vec<Content>,
     ) -> Result<()> {
-        match (selectors::of(spec), needs::of(spec, is_daemon)) {
+        let (used_by, name) = (&pods::name_of(document), &spec["runtimeClassName"]);
+        let class = self
+            .classes
+            .iter()
+            .find(|it| name.is_string() && it["metadata"]["name"] == *name)
+            .cloned()
+            .unwrap_or_default();
+        match (selectors::of(spec, &class), needs::of(spec, &class, document.object["kind"] == "DaemonSet")) {
             (Some(selectors), _) if selectors.is_empty() => {
                 self.skip(used_by, "its pods run on Windows".to_owned(), false)
             }
@@ -105,14 +132,23 @@ impl Found {
             }
             (_, Err(why)) => self.skip(used_by, why, true),
             (Some(selectors), Ok(pod)) => {
+                self.secrets.add_pod(&document.object, spec);
+                unknown.extend(
+                    (pod["has_runtime_class"] == true).then(|| format!("RuntimeClass {}", pods::shown(name))),
+                );
                 let selector = Vec::from_iter(selectors).join(" || ");
                 for (part, named) in contents {
                     let (selector, pod, users) =
                         (selector.clone(), Some(pod.clone()), vec![used_by.to_owned()]);
                     match named {
-                        Ok((name, choice)) => {
-                            self.add(Wanted { name, choice, selector, pod, used_by: users })?
-                        }
+                        Ok((name, choice)) => self.add(Wanted {
+                            name,
+                            choice,
+                            selector,
+                            pod,
+                            unknown: unknown.clone(),
+                            used_by: users,
+                        })?,
                         Err(why) => self.skip(used_by, format!("{part}: {why}"), true),
                     }
                 }
@@ -130,10 +166,8 @@ impl Found {
         let mut wanted = Vec::new();
         for (kind, object, image, policy) in containers.chain(volumes) {
             let (part, named) = (format!("{kind} {}", pods::shown(&object["name"])), image_name(image));
-            let settings = items(&object["env"]).map(|it| (&it["value"], it["name"] == "STORAGE_URI"));
-            for (value, is_model) in settings.chain(items(&object["args"]).map(|it| (it, false))) {
-                let model = value.as_str().filter(|it| is_model || it.starts_with("hf://"));
-                model.into_iter().for_each(|model| self.skip(used_by, pods::outside_d7y(model), false));
+            for model in pods::named_models(object) {
+                self.skip(used_by, pods::outside_d7y(&model), false);
             }
             if *policy == "Never" {
                 self.skip(used_by, format!("{part} has the pull policy Never"), false);
@@ -177,7 +211,8 @@ impl Found {
 
     fn add(&mut self, new: Wanted) -> Result<()> {
         let is_same = |item: &&mut Wanted| {
-            (&item.name, &item.selector, &item.pod) == (&new.name, &new.selector, &new.pod)
+            (&item.name, &item.selector, &item.pod, &item.unknown)
+                == (&new.name, &new.selector, &new.pod, &new.unknown)
                 && models::select_the_same(&item.choice, &new.choice)
         };
         match self.items.iter_mut().find(is_same) {

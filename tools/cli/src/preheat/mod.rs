@@ -7,10 +7,12 @@ mod dry_run;
 mod files;
 mod follow;
 mod job;
+mod logins;
 mod manifests;
 mod renewal;
 mod report;
 mod request;
+mod resources;
 mod stat;
 mod wanted;
 
@@ -23,6 +25,7 @@ use serde_json::json;
 pub use self::args::Args;
 use self::files::shown;
 use self::job::{Job, Label, text};
+use self::logins::Logins;
 use self::request::Request;
 use self::wanted::Wishlist;
 use crate::manager::Api;
@@ -51,7 +54,7 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
     let password = args.password()?;
     let mut list = Wishlist::read(args, names).await?;
     let (api, password) = (args.manager.api_or(&args.kubernetes)?, password.as_deref());
-    list.use_clusters_hub(&api, args).await?;
+    list.complete(&api, args).await?;
     if args.dry_run {
         return dry_run::run(&api, args, &list).await;
     }
@@ -70,12 +73,13 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
                 args.schedule.is_none() && args.pin_until.is_none() && args.platform.is_empty(),
                 "`d7y preheat rm` removes all platforms now, and takes no --schedule, --pin-until or --platform"
             );
-            (Request::none(), request::remove(&api, args, &list, password).await?)
+            let logins = list.logins(&api, args, password).await?;
+            (Request::none(), request::remove(&api, args, &list, &logins).await?)
         }
         (_, Some(job), ..) => return cancel(&api, job, args.output).await.map(|()| ExitCode::SUCCESS),
         (_, _, Some(failed), _) => (Request::none(), vec![retry(&api, args, failed, password).await?]),
         (.., Some(cron)) => return schedule(&api, args, cron).await.map(|()| ExitCode::SUCCESS),
-        _ => Request::start(&api, args, &list, password).await?,
+        _ => Request::start(&api, args, &list, &list.logins(&api, args, password).await?).await?,
     };
     if args.wait {
         let jobs = follow::until_certain(&api, &request, jobs, args.timeout).await?;
@@ -88,7 +92,11 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
 }
 
 async fn retry(api: &Api, args: &Args, failed: i64, password: Option<&str>) -> Result<Job> {
-    let login = json!({ "username": args.username, "password": password });
+    let job = api.get(&format!("/api/v1/jobs/{failed}")).await?;
+    let name = text(&job["args"]["url"]);
+    let logins = Logins::choose(api, args, &[name], Vec::new(), password).await?;
+    let (username, password) = logins.of(name).unzip();
+    let login = json!({ "username": username, "password": password });
     let made = api.post(&format!("/api/v1/jobs/{failed}/retry"), &login).await?;
     Job::new(Label::of(text(&made["url"])), &made)
 }

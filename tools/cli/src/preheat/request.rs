@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::args::Args;
 use super::files::{self, Listing, shown};
 use super::job::{Job, Label, State};
+use super::logins::Logins;
 use super::renewal::Renewal;
 use super::wanted::{Wanted, Wishlist};
 use crate::manager::{Api, Refused};
@@ -32,13 +33,8 @@ struct Planned {
 
 impl Request {
     /// Lists the files of each source, and creates the jobs.
-    pub async fn start(
-        api: &Api,
-        args: &Args,
-        list: &Wishlist,
-        password: Option<&str>,
-    ) -> Result<(Self, Vec<Job>)> {
-        let request = Self::plan(args, list, password).await?;
+    pub async fn start(api: &Api, args: &Args, list: &Wishlist, logins: &Logins) -> Result<(Self, Vec<Job>)> {
+        let request = Self::plan(args, list, logins).await?;
         request.create(api, args.timeout).await.map(|jobs| (request, jobs))
     }
 
@@ -68,10 +64,10 @@ impl Request {
         self.create(api, left).await.map(Some).context("cannot renew the signed URLs")
     }
 
-    async fn plan(args: &Args, list: &Wishlist, password: Option<&str>) -> Result<Self> {
+    async fn plan(args: &Args, list: &Wishlist, logins: &Logins) -> Result<Self> {
         let (mut planned, mut cold) = (Vec::new(), list.cold);
         for wanted in &list.wanted {
-            let jobs = jobs_for(args, wanted, password).await;
+            let jobs = jobs_for(args, wanted, logins).await;
             match jobs.with_context(|| format!("{} cannot be preheated", shown(&wanted.name))) {
                 Ok(jobs) => planned.extend(jobs),
                 Err(error) if wanted.pod.is_some() => {
@@ -106,7 +102,7 @@ impl Request {
 }
 
 /// Starts the removal of each name. A source also gets jobs for the files that it has now, which a volume or `d7y get` may have cached.
-pub async fn remove(api: &Api, args: &Args, list: &Wishlist, password: Option<&str>) -> Result<Vec<Job>> {
+pub async fn remove(api: &Api, args: &Args, list: &Wishlist, logins: &Logins) -> Result<Vec<Job>> {
     let mut jobs = Vec::new();
     for wanted in &list.wanted {
         let (name, before) = (shown(&wanted.name), jobs.len());
@@ -125,7 +121,7 @@ pub async fn remove(api: &Api, args: &Args, list: &Wishlist, password: Option<&s
                 added => added.with_context(failed)?,
             }
         }
-        match jobs_for(args, wanted, password).await {
+        match jobs_for(args, wanted, logins).await {
             Ok(planned) => {
                 for Planned { label, mut body, renewal } in planned {
                     body["args"]["files"] = json!(renewal.map(|it| it.references()).unwrap_or_default());
@@ -155,7 +151,7 @@ async fn add(api: &Api, body: &Value, label: &Label, jobs: &mut Vec<Job>) -> Res
     Ok(())
 }
 
-async fn jobs_for(args: &Args, wanted: &Wanted, password: Option<&str>) -> Result<Vec<Planned>> {
+async fn jobs_for(args: &Args, wanted: &Wanted, logins: &Logins) -> Result<Vec<Planned>> {
     let (name, choice) = (&wanted.name, &wanted.choice);
     let label = |name: &str| Label {
         selector: wanted.shown_selector().to_owned(),
@@ -168,7 +164,7 @@ async fn jobs_for(args: &Args, wanted: &Wanted, password: Option<&str>) -> Resul
             wanted.pod.is_some() || (choice.include.is_empty() && choice.exclude.is_empty()),
             "images and artifacts are preheated whole, without --include and --exclude"
         );
-        let body = body(args, wanted, name, password);
+        let body = body(args, wanted, name, logins.of(name));
         return Ok(vec![Planned { label: label(name), body, renewal: None }]);
     }
     let Listing { files, origin, version } = files::of(name, choice).await?;
@@ -184,7 +180,7 @@ async fn jobs_for(args: &Args, wanted: &Wanted, password: Option<&str>) -> Resul
     Ok((1..=jobs).map(job).collect())
 }
 
-fn body(args: &Args, wanted: &Wanted, name: &str, password: Option<&str>) -> Value {
+fn body(args: &Args, wanted: &Wanted, name: &str, login: Option<(&str, &str)>) -> Value {
     json!({
         "type": "preheat",
         "args": {
@@ -194,14 +190,14 @@ fn body(args: &Args, wanted: &Wanted, name: &str, password: Option<&str>) -> Val
             "scope": args.scope(),
             "selector": Some(&wanted.selector).filter(|selector| !selector.is_empty()),
             "pod": wanted.pod,
-            "allow_nodes_without_d7y": args.allow_nodes_without_d7y,
+            "allow_nodes_without_d7y": wanted.allows_nodes_without_d7y(args),
             "count": args.count,
             "ips": args.ips,
-            "min_share": args.min_share,
+            "min_share": wanted.min_share(args),
             "pin_until": args.pin_until,
             "timeout": u64::try_from(args.timeout.as_nanos()).unwrap_or(u64::MAX),
-            "username": args.username.as_ref().filter(|_| password.is_some()),
-            "password": password,
+            "username": login.unzip().0,
+            "password": login.unzip().1,
         },
         "clusters": args.cluster,
     })

@@ -2,6 +2,7 @@
 
 mod gate;
 mod later;
+mod logins;
 mod manifests;
 mod not_shared;
 mod offline;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use d7y_origin::FileAccess;
 use futures_util::StreamExt;
-use walkdir::{DirEntry, WalkDir};
+use walkdir::WalkDir;
 
 use super::documents::{self, Document};
 use crate::preheat::args::Args;
@@ -17,12 +17,19 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// As for a file.
 const MAX_URL_BYTES: usize = 64 << 20;
 
+#[derive(Default)]
+pub struct Input {
+    pub documents: Vec<Document>,
+    /// The number of entries in its directories that were not read.
+    pub skipped: usize,
+}
+
 /// Fails if an input has no document. A command that fails in a pipeline leaves an empty pipe or file, which other input must not hide.
-pub async fn read(args: &Args) -> Result<Vec<Document>> {
-    let mut all = Vec::new();
+pub async fn read(args: &Args) -> Result<Input> {
+    let (mut documents, mut skipped) = (Vec::new(), 0);
     let mut add = |name: String, found: Vec<Document>| {
         ensure!(!found.is_empty(), "{name} has no manifests; check the command that produces them");
-        all.extend(found);
+        documents.extend(found);
         Ok(())
     };
     for input in args.filename.iter().flat_map(|list| split(list)) {
@@ -36,7 +43,7 @@ pub async fn read(args: &Args) -> Result<Vec<Document>> {
         ensure!(!is_kustomized, "{} has a kustomization, which may replace images; use -k", input.display());
         let (is_recursive, mut found) = (args.subdirectories || args.choice.recursive, Vec::new());
         for path in expand(&input)? {
-            for file in files(&path, is_recursive)? {
+            for file in files(&path, is_recursive, &mut skipped)? {
                 found.extend(documents::parse(&typed::read(&file)?, &typed::name_of(&file))?);
             }
         }
@@ -52,7 +59,7 @@ pub async fn read(args: &Args) -> Result<Vec<Document>> {
         ensure!(built.status.success(), "`kubectl kustomize {name}` failed");
         add(name.clone(), documents::parse(&built.stdout, &name)?)?;
     }
-    Ok(all)
+    Ok(Input { documents, skipped })
 }
 
 pub fn is_manifest(file: &Path) -> bool {
@@ -88,14 +95,31 @@ fn as_in_go(pattern: &str) -> String {
     translated
 }
 
-/// Does not follow links to directories, which may form a circle.
-fn files(path: &Path, is_recursive: bool) -> Result<Vec<PathBuf>, walkdir::Error> {
+/// Does not follow links to directories, which may form a circle. Prints and counts what it skips.
+fn files(path: &Path, is_recursive: bool, skipped: &mut usize) -> Result<Vec<PathBuf>, walkdir::Error> {
     if path == "-" || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let tree = WalkDir::new(path).max_depth(if is_recursive { usize::MAX } else { 1 }).sort_by_file_name();
-    let paths = tree.into_iter().map(|entry| entry.map(DirEntry::into_path));
-    paths.filter(|path| path.as_deref().map_or(true, is_manifest)).collect()
+    let mut files = Vec::new();
+    for entry in tree.min_depth(1) {
+        let entry = entry?;
+        // The kubelet keeps the files of a mounted ConfigMap in directories whose names begin with two dots.
+        let is_read = (is_recursive && entry.file_type().is_dir())
+            || entry.file_name().as_encoded_bytes().starts_with(b"..");
+        if is_manifest(entry.path()) {
+            files.push(entry.into_path());
+        } else if !is_read {
+            let why = match (entry.path().is_dir(), is_recursive) {
+                (true, false) => "it is a directory, which only -R reads",
+                (true, true) => "it is a link to a directory",
+                (false, _) => "it is not a .yaml, .yml or .json file",
+            };
+            eprintln!("d7y: skipping {}: {why}", entry.path().display());
+            *skipped += 1;
+        }
+    }
+    Ok(files)
 }
 
 async fn download(url: &str, args: &Args) -> Result<Vec<u8>> {

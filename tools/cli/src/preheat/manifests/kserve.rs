@@ -20,10 +20,24 @@ pub fn expand(documents: &mut [Document]) {
             if add_model(&object["spec"]["model"]["uri"].clone(), &mut object["spec"]["template"], has_hub) {
                 object["spec"]["model"]["uri"].take();
             }
-        } else if object["kind"] == "InferenceService" && object["spec"]["predictor"].is_object() {
-            expand_predictor(&mut object["spec"]["predictor"], &runtimes, has_hub);
+        } else if object["kind"] == "InferenceService" {
+            for part in ["predictor", "transformer", "explainer"] {
+                if object["spec"][part].is_object() {
+                    add_listed_models(&mut object["spec"][part], has_hub);
+                }
+            }
+            if object["spec"]["predictor"].is_object() {
+                expand_predictor(&mut object["spec"]["predictor"], &runtimes, has_hub);
+            }
         }
     }
+}
+
+/// The models that the pod would not get from d7y stay in the list, in the form that is reported as skipped.
+fn add_listed_models(pod: &mut Value, has_hub: bool) {
+    let mut uris = Vec::from_iter(items(&pod["storageUris"]).map(|it| it["uri"].clone()));
+    uris.retain(|uri| !add_model(uri, pod, has_hub));
+    pod["storageUris"] = uris.into_iter().map(|uri| json!({ "storageUri": uri })).collect();
 }
 
 /// The predictor has a pod's fields. Its container is `model`, or has the name of a framework.
@@ -60,10 +74,12 @@ fn expand_predictor(pod: &mut Value, runtimes: &[Value], has_hub: bool) {
     push(&mut pod["containers"], container);
 }
 
-/// Returns false if the pod would not get the model from d7y. The kubelet pulls an `oci://` model as an image.
+/// Returns false if the pod would not get the model from d7y. The kubelet pulls an `oci://` or `oci+native://` model as an image.
 fn add_model(uri: &Value, pod: &mut Value, has_hub: bool) -> bool {
     match uri.as_str().and_then(|uri| uri.split_once("://")) {
-        Some(("oci", image)) => push(&mut pod["containers"], json!({ "name": "modelcar", "image": image })),
+        Some(("oci" | "oci+native", image)) => {
+            push(&mut pod["containers"], json!({ "name": "modelcar", "image": image }))
+        }
         Some(("hf", name)) if has_hub => {
             let attributes = json!({ "source": format!("hf://{}", name.replacen(':', "@", 1)) });
             let csi = json!({ "driver": d7y_types::volume::DRIVER, "volumeAttributes": attributes });

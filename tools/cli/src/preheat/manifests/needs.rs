@@ -5,14 +5,20 @@ use std::collections::BTreeMap;
 use d7y_kubernetes::thousandths;
 use serde_json::{Value, json};
 
-use super::pods::{is_true, items, shown, text};
+use super::pods::{fields, is_true, items, shown, text};
 
 type Requests = BTreeMap<String, u64>;
 
-pub fn of(spec: &Value, is_daemon: bool) -> Result<Value, String> {
-    let requests = requests(spec)?;
-    let own = items(&spec["tolerations"])
-        .map(|it| ["key", "operator", "value", "effect"].map(|field| text(&it[field]).unwrap_or_default()));
+/// `class` is the pod's RuntimeClass. It is null if the pod has none, or if the class is unknown.
+pub fn of(spec: &Value, class: &Value, is_daemon: bool) -> Result<Value, String> {
+    let requests = requests(spec, class)?;
+    // The DaemonSet controller chooses the Nodes before the class adds its tolerations.
+    let of_class = items(&class["scheduling"]["tolerations"]).filter(|_| !is_daemon);
+    let own = items(&spec["tolerations"]).chain(of_class).map(|it| {
+        let [key, operator, value, effect] =
+            ["key", "operator", "value", "effect"].map(|field| text(&it[field]).unwrap_or_default());
+        [key, if is_plain(it) { operator } else { "Exists".to_owned() }, value, effect]
+    });
     let mut tolerations: Vec<_> = own.collect();
     let mut add = |key: &str, effect: &str| tolerations.push([key, "Exists", "", effect].map(str::to_owned));
     // The API server adds these to every pod, and the DaemonSet controller the others to its own.
@@ -35,25 +41,43 @@ pub fn of(spec: &Value, is_daemon: bool) -> Result<Value, String> {
     }
     let object = |[key, operator, value, effect]: [String; 4]| json!({ "key": key, "operator": operator, "value": value, "effect": effect });
     let tolerations = Value::from_iter(tolerations.into_iter().map(object));
-    let has_runtime_class = text(&spec["runtimeClassName"]).is_some_and(|name| !name.is_empty());
+    let has_runtime_class =
+        class.is_null() && text(&spec["runtimeClassName"]).is_some_and(|name| !name.is_empty());
     Ok(json!({ "tolerations": tolerations, "requests": requests, "has_runtime_class": has_runtime_class }))
 }
 
-/// Init containers run one at a time, beside the sidecars that have started before them.
-fn requests(spec: &Value) -> Result<Requests, String> {
+/// False for a toleration with an operator that the manager does not evaluate. It may then tolerate any value.
+pub fn is_plain(toleration: &Value) -> bool {
+    matches!(toleration["operator"].as_str(), None | Some("" | "Equal" | "Exists"))
+}
+
+/// Init containers run one at a time, beside the sidecars that have started before them. The pod's own requests replace that sum.
+fn requests(spec: &Value, class: &Value) -> Result<Requests, String> {
     let (mut running, mut peak) = (Requests::new(), Requests::new());
     let init = items(&spec["initContainers"]).map(|it| (it, it["restartPolicy"] == "Always"));
     for (container, stays) in init.chain(items(&spec["containers"]).map(|it| (it, true))) {
         // A limit without a request is also the request.
-        let amounts = ["limits", "requests"].iter().filter_map(|it| container["resources"][it].as_object());
-        for (name, amount) in BTreeMap::from_iter(amounts.flatten().filter(|(_, amount)| !amount.is_null())) {
-            let amount = text(amount).and_then(|it| thousandths(it.trim()));
-            let amount = amount
-                .ok_or_else(|| format!("its amount of {} is not a quantity", shown(&name.as_str().into())))?;
-            let sum = amount.saturating_add(running.get(name).copied().unwrap_or(0));
+        let mut own = amounts(&container["resources"]["limits"])?;
+        own.extend(amounts(&container["resources"]["requests"])?);
+        for (name, amount) in own {
+            let sum = amount.saturating_add(running.get(&name).copied().unwrap_or(0));
             peak.entry(name.clone()).and_modify(|peak| *peak = sum.max(*peak)).or_insert(sum);
-            running.extend(stays.then(|| (name.clone(), sum)));
+            running.extend(stays.then_some((name, sum)));
         }
     }
-    Ok(peak)
+    let mut all = amounts(&spec["resources"]["limits"])?;
+    all.extend(peak.into_iter().chain(amounts(&spec["resources"]["requests"])?));
+    for (name, overhead) in amounts(&class["overhead"]["podFixed"])? {
+        all.entry(name).and_modify(|sum| *sum = sum.saturating_add(overhead)).or_insert(overhead);
+    }
+    Ok(all)
+}
+
+fn amounts(list: &Value) -> Result<Requests, String> {
+    let amounts =
+        fields(list).map(|(name, amount)| match text(amount).and_then(|it| thousandths(it.trim())) {
+            Some(amount) => Ok((name.to_owned(), amount)),
+            None => Err(format!("its amount of {} is not a quantity", shown(&name.into()))),
+        });
+    amounts.collect()
 }

@@ -23,6 +23,8 @@ const WORKLOADS: [&str; 8] = [
 const KINDS_WITHOUT_PODS: [&str; 3] = ["ConfigMap", "Secret", "CustomResourceDefinition"];
 const POLICY_GROUPS: [&str; 2] = ["kyverno.io", "gatekeeper.sh"];
 const FIELDS_WITHOUT_PODS: [&str; 5] = ["metadata", "status", "selector", "nodeSelector", "matchLabels"];
+/// The flags with which vLLM, TGI and SGLang take a hub's repository.
+const MODEL_FLAGS: [&str; 3] = ["--model", "--model-id", "--model-path"];
 /// Enough for the name of an object.
 const MAX_SHOWN_CHARS: usize = 253;
 
@@ -142,6 +144,30 @@ pub fn outside_d7y(model: &str) -> String {
     )
 }
 
+/// The models that a container's settings name, in a URL or in the arguments of a model server.
+pub fn named_models(container: &Value) -> Vec<String> {
+    let words = ["command", "args"].iter().flat_map(|list| items(&container[list])).filter_map(Value::as_str);
+    let line = Vec::from_iter(words).join(" ").replace("vllm serve", "--model");
+    let words = Vec::from_iter(line.split([' ', '\n', '=', '"', '\'', '\\']).filter(|word| !word.is_empty()));
+    let is_repository = |word: &str| word.starts_with(char::is_alphanumeric) && word.split('/').count() == 2;
+    let flagged =
+        words.windows(2).filter(|it| MODEL_FLAGS.contains(&it[0]) && is_repository(it[1])).map(|it| it[1]);
+    let settings = items(&container["env"]).filter_map(|it| {
+        it["value"].as_str().filter(|value| it["name"] == "STORAGE_URI" || value.starts_with("hf://"))
+    });
+    settings
+        .chain(flagged)
+        .chain(words.iter().copied().filter(|it| it.starts_with("hf://")))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// True for an object whose operator may run pods that the input does not show.
+pub fn is_custom(object: &Value) -> bool {
+    let group = group_of(object["apiVersion"].as_str().unwrap_or_default());
+    group.contains('.') && !group.ends_with(".k8s.io")
+}
+
 fn is_without_pods(object: &Value) -> bool {
     let group = group_of(object["apiVersion"].as_str().unwrap_or_default());
     KINDS_WITHOUT_PODS.iter().any(|kind| object["kind"] == *kind)
@@ -154,6 +180,21 @@ fn group_of(api_version: &str) -> &str {
 
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+/// The fields of an object, without those that are null or empty.
+pub fn fields(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    let is_set = |it: &Value| match it {
+        Value::Array(list) => !list.is_empty(),
+        Value::Object(map) => !map.is_empty(),
+        _ => !it.is_null() && *it != "",
+    };
+    object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(move |(_, it)| is_set(it))
+        .map(|(name, it)| (name.as_str(), it))
 }
 
 /// A string, or an unquoted number or boolean as text.

@@ -1,4 +1,4 @@
-//! Turns a pod's `nodeSelector`, `nodeName` and required node affinity into label selectors.
+//! Turns a pod's `nodeSelector`, `nodeName`, required node affinity and RuntimeClass into label selectors.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,12 @@ const WINDOWS: [&str; 2] = ["kubernetes.io/os=windows", "beta.kubernetes.io/os=w
 
 /// The pod may run on a node that any of the selectors matches. There is none for a pod that runs only on Windows.
 /// Returns None if Kubernetes would refuse a requirement, or if none can be met.
-pub fn of(spec: &Value) -> Option<BTreeSet<String>> {
+pub fn of(spec: &Value, class: &Value) -> Option<BTreeSet<String>> {
     if spec["os"]["name"] == "windows" {
         return Some(BTreeSet::new());
     }
-    let labels = spec["nodeSelector"].as_object().into_iter().flatten();
+    let labels =
+        [spec, &class["scheduling"]].into_iter().filter_map(|it| it["nodeSelector"].as_object()).flatten();
     let name = Some(&spec["nodeName"]).filter(|name| !name.is_null() && *name != "");
     let labels = labels.map(|(key, value)| (key.as_str(), value)).chain(name.map(|name| (PEER_LABEL, name)));
     let common: BTreeSet<_> =

@@ -1,3 +1,6 @@
+mod nodes;
+mod pull_secrets;
+
 use clap::Parser;
 use serde_json::json;
 
@@ -12,9 +15,9 @@ struct Flags {
 fn read(flags: &[&str]) -> Result<Found> {
     let Flags { args } = Flags::parse_from([&["d7y"], flags].concat());
     let read = move || {
-        let documents =
-            tokio::runtime::Builder::new_current_thread().build()?.block_on(inputs::read(&args))?;
-        find(documents, &args.choice, &args.skip)
+        let input = tokio::runtime::Builder::new_current_thread().build()?.block_on(inputs::read(&args))?;
+        let classes = json!([{ "metadata": { "name": "known" }, "scheduling": { "nodeSelector": { "of": "cluster" } } }]);
+        find(input.documents, &classes, &args.choice, &args.skip)
     };
     // The command has the main thread's stack.
     std::thread::Builder::new().stack_size(8 << 20).spawn(read)?.join().unwrap()
@@ -218,6 +221,20 @@ fn lists_what_it_cannot_use() {
 }
 
 #[test]
+fn finds_models_in_the_arguments_of_servers() {
+    for (container, expected) in [
+        (json!({ "args": ["--model", "a/b"] }), "a/b"),
+        (json!({ "args": ["--model-id=a/b"] }), "a/b"),
+        (json!({ "command": ["vllm", "serve"], "args": ["a/b"] }), "a/b"),
+        (json!({ "command": ["sh", "-c", "vllm serve \"a/b\" --port 80"] }), "a/b"),
+        (json!({ "args": ["--model=hf://a/b"] }), "hf://a/b"),
+        (json!({ "args": ["--model", "/model", "--config", "a/b"] }), ""),
+    ] {
+        assert_eq!(pods::named_models(&container).join(" "), expected, "{container}");
+    }
+}
+
+#[test]
 fn model_volumes_set_the_choice() {
     let volumes = [
         "source: 'hf://a/b@v1', include: '*.json, *.{bin,pt}', exclude: old/, complete: true",
@@ -367,6 +384,13 @@ fn kserve_models_are_preheated_where_the_pod_gets_them_from_d7y() {
             "container model has no image",
         ),
         (service("storageUri: 'oci://r.io/m:1', image: r.io/s:1"), "r.io/m:1 r.io/s:1", ""),
+        (service("storageUri: 'oci+native://r.io/m:1', image: r.io/s:1"), "r.io/m:1 r.io/s:1", ""),
+        (
+            service("modelFormat: {name: f}, image: r.io/s:1")
+                .replace("model:", "storageUris: [{uri: 'oci://r.io/m:1'}, {uri: 'https://h/m'}], model:"),
+            "r.io/m:1 r.io/s:1",
+            "model https://h/m",
+        ),
         (service(&format!("storageUri: 'hf://a/b:v1', image: r.io/s:1, {hub}")), "r.io/s:1 hf://a/b@v1", ""),
         (service("storageUri: 'hf://a/b', image: r.io/s:1"), "r.io/s:1", "model hf://a/b from d7y"),
         (

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn deployment(name: &str, image: &str, fields: &str) -> String {
+pub fn deployment(name: &str, image: &str, fields: &str) -> String {
     let spec = format!("{{containers: [{{name: app, image: '{image}'}}], {fields}}}");
     format!(
         "---\napiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: {name}}}\nspec: {{template: {{spec: {spec}}}}}\n"
@@ -67,4 +67,55 @@ async fn a_dry_run_downloads_nothing_and_flags_without_an_effect_are_refused() {
     let url = format!("http://{}/v2/app/blobs/{manifest}", registry.host());
     site.check(&["-f", &url, "--skip", "Deployment/api"], 0, &["Preheated: "]);
     assert!(site.has("", &layer));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_share_is_not_enough_for_a_pod_with_unknown_rules() {
+    let (registry, _) = registry_with_app().await;
+    let site = Site::start().await;
+    site.add_node("", "other").await;
+    site.wait("peers", |peers| peers[1].is_object()).await;
+    let image = format!("{}/app:1", registry.host());
+    let claim = deployment("db", &image, "volumes: [{name: data, persistentVolumeClaim: {claimName: a}}]");
+    let why = "cannot tell on which nodes Deployment/db may run, because of its persistentVolumeClaim";
+    // This manager knows no DeviceClasses, like one of release 0.5.0.
+    let device =
+        deployment("gpu", &image, "").replace("name: app,", "name: app, resources: {limits: {a.io/gpu: 1}},");
+    for (input, flags, share, words) in [
+        (&deployment("web", &image, ""), &[][..], 50, ""),
+        (&claim, &[], 100, why),
+        (&claim, &["-l", "kubernetes.io/os=linux"], 50, ""),
+        (&device, &[], 100, "because of its request for a.io/gpu"),
+    ] {
+        let ended = preheat_with(&site, input, &[&["--min-share", "50%", "-o", "json"], flags].concat());
+        ended.check(0, &[words]);
+        let jobs: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
+        let job = send(site.rest, "GET", &format!("jobs/{}", jobs[0]["id"]), "").await;
+        assert_eq!(job["args"]["min_share"], share, "{input}");
+        assert_eq!(job["args"]["pod"]["requests"], serde_json::json!({}), "{input}");
+    }
+    for flags in [["--scope", "50%"], ["--count", "1"]] {
+        preheat_with(&site, &claim, &flags).check(1, &[why, "--selector"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_files_and_custom_resources_are_named() {
+    let site = Site::start().await;
+    let root = site.directory.path().join("manifests");
+    for directory in ["below", "..data"] {
+        std::fs::create_dir_all(root.join(directory)).unwrap();
+    }
+    let release = "---\n{apiVersion: helm.toolkit.fluxcd.io/v2, kind: HelmRelease, metadata: {name: db}}";
+    std::fs::write(root.join("app.yaml"), deployment("web", "r.test/app:1", "") + release).unwrap();
+    std::fs::write(root.join("job.yaml.txt"), "").unwrap();
+    let flags = ["--dry-run", "-f", root.to_str().unwrap()];
+    let said = [
+        "below: it is a directory",
+        "job.yaml.txt: it is not a .yaml",
+        "found no pod in HelmRelease/db",
+        "2 skipped",
+    ];
+    site.check(&flags, 0, &said);
+    site.check(&[&flags[..], &["-R"]].concat(), 0, &["1 skipped"]);
 }

@@ -1,0 +1,100 @@
+//! The registry logins that `d7y preheat` finds, and where it sends them.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use d7y_origin::testing::{Access, Login};
+use serde_json::{Value, json};
+
+use super::manifests::deployment;
+use super::*;
+
+const ROBOT: Login = Login::Password("robot", "right");
+
+/// Returns the registry and its image.
+async fn registry(login: Login, first: u8) -> (FakeRegistry, String) {
+    let registry = FakeRegistry::start().await;
+    registry.add_image("app", "1", &[push_layer_of(&registry, first)]);
+    registry.change_access(Access::Token { login, uses: u32::MAX });
+    let image = format!("{}/app:1", registry.host());
+    (registry, image)
+}
+
+fn config(registry: &FakeRegistry, password: &str) -> Value {
+    json!({ "auths": { (registry.host()): { "username": "robot", "password": password } } })
+}
+
+fn has_seen(registry: &FakeRegistry, password: &str) -> bool {
+    let header = format!("Basic {}", BASE64_STANDARD.encode(format!("robot:{password}")));
+    registry.seen().iter().any(|it| it.authorization.as_ref() == Some(&header))
+}
+
+/// Runs the gate with this Docker configuration. `--password-stdin` reads the password `right`.
+fn gate(site: &Site, docker: &Value, input: &str, flags: &[&str]) -> Ended {
+    let directory = site.directory.path();
+    std::fs::write(directory.join("config.json"), docker.to_string()).unwrap();
+    std::fs::write(directory.join("app.yaml"), input).unwrap();
+    let mut command = command(["preheat", "-f", "app.yaml"]);
+    command.current_dir(directory).env_clear().env("HOME", directory).env("DOCKER_CONFIG", directory);
+    command.env("D7Y_MANAGER", site.rest.to_string()).env("D7Y_TOKEN", &site.token);
+    command.env("PATH", directory).env("HELPER_PASSWORD", "right");
+    run(command.args(flags), if flags.contains(&"--password-stdin") { "right" } else { "" })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_login_is_named_and_gives_way_to_the_next() {
+    let (site, (registry, image)) = (Site::start().await, registry(ROBOT, 0).await);
+    let (app, stale) =
+        (deployment("web", &image, "imagePullSecrets: [{name: pull}]"), config(&registry, "old"));
+    let refused = format!("refuses the login from {}", site.directory.path().join("config.json").display());
+    gate(&site, &stale, &app, &[]).check(1, &[&refused, "not using the pull secret default/pull"]);
+    gate(&site, &config(&registry, "right"), &app, &[]).check(0, &["using the login from /"]);
+
+    let file = config(&registry, "right").to_string();
+    let secret = json!({ "kind": "Secret", "metadata": { "name": "pull" }, "stringData": { ".dockerconfigjson": file } });
+    gate(&site, &stale, &format!("{app}---\n{secret}"), &["-n", "team"])
+        .check(0, &[&refused, "using the login from the pull secret team/pull"]);
+
+    let stored = json!({ "registry": registry.host(), "username": "robot", "password": "right" });
+    post(site.rest, "registry-credentials", &stored.to_string()).await;
+    gate(&site, &stale, &app, &[]).check(0, &[&refused]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credential_helpers_and_identity_tokens_work() {
+    let site = Site::start().await;
+    let (with_helper, first) = registry(ROBOT, 0).await;
+    let (with_token, second) = registry(Login::Identity("refresh"), 1).await;
+    let helper = site.directory.path().join("docker-credential-test");
+    std::fs::write(
+        &helper,
+        "#!/bin/sh\nprintf '{\"Username\":\"robot\",\"Secret\":\"%s\"}' \"$HELPER_PASSWORD\"\n",
+    )
+    .unwrap();
+    std::fs::set_permissions(&helper, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let docker = json!({ "credHelpers": { (with_helper.host()): "test" }, "auths": { (with_token.host()): { "identitytoken": "refresh" } } });
+    let input = deployment("first", &first, "") + &deployment("second", &second, "");
+    gate(&site, &docker, &input, &[]).check(0, &["using the login from docker-credential-test"]);
+    assert!(!has_seen(&with_token, "right"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_goes_only_to_the_one_registry_that_needs_it() {
+    let (site, (_own, image)) = (Site::start().await, registry(ROBOT, 0).await);
+    let (public, sidecar) = registry(Login::Anybody, 1).await;
+    let (foreign, private) = registry(Login::Password("other", "other"), 2).await;
+    let (flags, docker) = (["--username", "robot", "--password-stdin"], config(&public, "old"));
+    let both = |first: &str, second: &str| deployment("first", first, "") + &deployment("second", second, "");
+    gate(&site, &docker, &both(&image, &sidecar), &flags).check(0, &["using the login from --username"]);
+    gate(&site, &docker, &both(&image, &private), &flags).check(1, &["cannot tell whether --username"]);
+    assert!(!has_seen(&public, "right") && !has_seen(&public, "old") && !has_seen(&foreign, "right"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn found_logins_are_not_sent_without_tls() {
+    let (site, (registry, image)) = (Site::start().await, registry(ROBOT, 0).await);
+    // Linux connects this address to loopback, and the CLI treats it as another host.
+    let manager = format!("http://0.0.0.0:{}", site.rest.port());
+    gate(&site, &config(&registry, "right"), &deployment("web", &image, ""), &["--manager", &manager])
+        .check(1, &["has no TLS"]);
+    assert!(!has_seen(&registry, "right"));
+}
