@@ -2,7 +2,7 @@
 # The rollout gate against a real control plane, whose Nodes have no kubelets. D7Y_SEED=N generates other Nodes, pods and faults.
 # No controller may taint those Nodes for their silence. Managed clusters have the admission plugin that tolerates a GPU's taint.
 export NODES='' CONTROLLERS=daemonset,serviceaccount,endpoint,endpointslice
-export API_FLAGS='--enable-admission-plugins=ExtendedResourceToleration --disable-admission-plugins=TaintNodesByCondition'
+export API_FLAGS='--enable-admission-plugins=ExtendedResourceToleration --disable-admission-plugins=TaintNodesByCondition --feature-gates=DRAExtendedResource=true'
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
 export PATH=$BIN:$PATH PYTHONDONTWRITEBYTECODE=1

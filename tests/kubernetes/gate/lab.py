@@ -62,7 +62,7 @@ def push(name: str) -> tuple[str, str]:
     Path(f"images/{name}/data").write_bytes(os.urandom(200_000))
     run("cluster", "push", f"{name}:1", f"images/{name}")
     image = f"registry.test/{name}:1"
-    return image, json.loads(run("skopeo", "inspect", "--raw", f"docker://{image}"))["layers"][0]["digest"]
+    return image, json.loads(run("skopeo", "inspect", "--raw", "--creds", "alice:secret", f"docker://{image}"))["layers"][0]["digest"]
 
 
 class Link:
@@ -172,6 +172,8 @@ class Site:
         Path(f"{account}.conf").write_text(config.replace("token: admin", "token: " + run("kubectl", "create", "token", account).strip()))
 
     def begin(self, objects: list[Object], *flags: str, account: str = "ci") -> subprocess.Popen[str]:
+        # An earlier gate may still be reading its file.
+        Path("input.json").unlink(missing_ok=True)
         Path("input.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
         words = ["d7y", "preheat", *(["-f", "-"] if objects else []), *flags]
         with open("input.json") as stdin:

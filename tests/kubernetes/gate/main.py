@@ -40,6 +40,32 @@ def share_holds_for_each_workload(site: Site) -> None:
     site.preheat(mistyped, "--allow-no-nodes", 0, "on 1 seed and no node")
 
 
+def classes_come_from_the_cluster(site: Site) -> None:
+    image = "registry.test/web:1"
+    add_node("sandbox", {"sandbox": "yes"}, resources={"example.com/npu": "1"})
+    sandboxed, device = [deployment("web", image, runtimeClassName="kata")], [deployment("web", image, {"example.com/npu": 1})]
+    site.preheat(sandboxed, "--min-share 60%", 1, "because of its RuntimeClass kata", "reached 3 of 4", "100% are required")
+    site.preheat(sandboxed, "--min-share 60% --selector pool=web", 0)
+    api("POST", scheduling.RUNTIME_CLASSES, {"metadata": {"name": "kata"}, "handler": "kata", "scheduling": {"nodeSelector": {"sandbox": "yes"}}})
+    site.preheat(sandboxed, "--min-share 60%", 1, "reached 0 of 1", "60% are required")
+    site.preheat(device, "--min-share 60%", 1, "reached 0 of 1", "too little of a resource: a (example.com/npu), b")
+    api("POST", f"{scheduling.DEVICES}/deviceclasses", {"metadata": {"name": "npu"}, "spec": {"extendedResourceName": "example.com/npu"}})
+    site.preheat(device, "--min-share 60%", 1, "because of its request for example.com/npu", "reached 3 of 4")
+    api("DELETE", "/api/v1/nodes/sandbox")
+
+
+def pull_secrets_need_the_right_to_read_them(site: Site) -> None:
+    image, layer = push("private/app")
+    run("kubectl", "create", "secret", "docker-registry", "pull", "--docker-server=registry.test", "--docker-username=alice", "--docker-password=secret")
+    api("POST", "/api/v1/namespaces/default/serviceaccounts", {"metadata": {"name": "app"}, "imagePullSecrets": [{"name": "pull"}]})
+    site.preheat([deployment("app", image, imagePullSecrets=[{"name": "pull"}])], "", 1, "not using the pull secret default/pull")
+    run("kubectl", "create", "role", "pull", "--verb=get", "--resource=secrets,serviceaccounts", "--resource-name=pull", "--resource-name=app")
+    run("kubectl", "create", "rolebinding", "pull", "--role=pull", "--serviceaccount=default:ci")
+    until("the role", lambda: subprocess.run(["kubectl", "--kubeconfig=ci.conf", "auth", "can-i", "-q", "get", "secret/pull"], check=False).returncode == 0)
+    site.preheat([deployment("app", image, serviceAccountName="app")], "--min-share 100%", 0, "using the login from the pull secret default/pull")
+    assert site.has("a", layer)
+
+
 def role_allows_only_preheats(site: Site) -> None:
     image = "registry.test/web:1"
     run("kubectl", "create", "serviceaccount", "other")
@@ -85,6 +111,8 @@ def main() -> None:
             site.start_peer(name)
         site.await_peers("seed", *nodes)
         share_holds_for_each_workload(site)
+        classes_come_from_the_cluster(site)
+        pull_secrets_need_the_right_to_read_them(site)
         role_allows_only_preheats(site)
         pod_needs_no_kubectl(site)
         history.play(site, Random(seed), nodes)
