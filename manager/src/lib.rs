@@ -5,6 +5,7 @@
 //! REST server, the pulse of the database, one reconciler of jobs with one task per job under way. On shutdown listeners close first, streams of
 //! members end without a word about their members, requests under way are answered, drivers of jobs stop between two
 //! steps, and the database is closed last.
+#![recursion_limit = "256"] // The check that a job's future is `Send` passes through a whole registry request.
 
 mod auth;
 mod changes;

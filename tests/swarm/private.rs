@@ -251,6 +251,48 @@ async fn a_refused_pull_secret_does_not_replace_the_one_that_works() {
     node.assert_reads(&layer.push(&registry), &layer).await;
 }
 
+/// The registry with passwords redirects, as ECR does. The other one issues narrow tokens.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_uses_the_login_of_one_node_for_its_own_jobs_only() {
+    let (by_token, storage) = (with_tokens().await, FakeRegistry::start().await);
+    let by_password = FakeRegistry::start_with(Access::Basic("robot", PASSWORD), Ending::Orderly).await;
+    let site = Site::new().await;
+    let _seed = site.join("seed", Role::Seed).await;
+    let (new, old) = (site.join("new", Role::Node).await, site.join("old", Role::Node).await);
+    site.wait_for_count("/api/v1/peers", 3).await;
+    site.wait_for_count("/api/v1/live/peers", 3).await;
+    let (mut names, mut layers) = (Vec::new(), Vec::new());
+    for (registry, files) in [(&by_token, 10), (&by_password, 11)] {
+        let layer = TestLayer::random(files, 50_000);
+        let (reference, name) = (layer.push(registry), format!("{}/app:1", registry.host()));
+        registry.add_image("app", "1", std::slice::from_ref(&reference));
+        registry.add_page("/v2/app/tags/list", json!({ "tags": ["1"] }).to_string());
+        old.client.put_login(pull_secret(&name, PASSWORD), SOON).await.unwrap();
+        site.assert_ends(site.preheat_with(&name, "single-seed", json!({})).await, "FAILURE").await;
+        names.push(name);
+        layers.push((reference, layer));
+    }
+    let followed = json!({ "cron": "0 0 1 1 *", "image": format!("{}/app:*", by_password.host()) });
+    site.ask("POST", "/api/v1/schedules", &followed).await;
+
+    // The config is read first.
+    by_password.then([Turn::Serve]);
+    by_password.always(Turn::Redirect(format!(
+        "http://{}{}",
+        storage.host(),
+        path(&layers[1].1.push(&storage))
+    )));
+    site.ask("PATCH", "/api/v1/clusters/1", &json!({ "warm_up": names })).await;
+    for job in [3, 4] {
+        site.wait("/api/v1/jobs", |jobs| jobs.as_array().unwrap().len() >= job).await;
+        site.assert_ends(job as i64, "SUCCESS").await;
+    }
+    for (reference, layer) in &layers {
+        new.assert_reads(reference, layer).await;
+    }
+    assert_eq!(new.metric(FROM_ORIGIN).await, 0.0);
+}
+
 /// The registry lets the seed in between its two requests, as when another layer has brought a node's token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_lookup_of_a_published_index_is_repeated_once_the_layer_is_open() {

@@ -21,6 +21,8 @@ pub(super) struct Access {
     /// With its end. None where peers need nothing.
     grant: Option<(wire::PullGrant, Instant)>,
     is_known: bool,
+    /// The peers can get only redirects, because the login is that of a node and gives no token.
+    needs_redirects: bool,
     /// Never, when nothing ends.
     renew_at: Option<Instant>,
 }
@@ -41,7 +43,10 @@ impl Access {
             return Ok(());
         }
         let access = match manager.pull_access(reader, image, manifest).await {
-            Ok((access, _)) => access,
+            Ok((access, origin)) => {
+                self.needs_redirects = access == PullAccess::Password && origin.is_delegated();
+                access
+            }
             Err(error) if error.is_transient() && self.grant().is_some() => {
                 self.renew_at = Some(Instant::now() + RETRY_AFTER);
                 return Ok(());
@@ -71,6 +76,13 @@ impl Access {
         self.grant = life.map(|life| (grant, Instant::now() + life));
         (self.is_known, self.renew_at) = (true, life.map(|life| Instant::now() + life / 2));
         Ok(())
+    }
+
+    /// The advice for a job that has failed although the manager could read the image.
+    pub fn remark(&self) -> Option<String> {
+        let advice = "only a node has a login for this image, which serves other peers only if the registry redirects to storage; \
+                      name a pull secret in the chart's value pullSecrets";
+        self.needs_redirects.then(|| advice.to_owned())
     }
 
     /// The grant, while it lives.

@@ -4,7 +4,7 @@
 //! `warm_up`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
 //! The driver shows the `fleet` and its `nodes` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
 //! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs.
-//! `grants` makes the registry requests of peers that get no token.
+//! `grants` makes the registry requests of peers that get no token, and `node_logins` has a node make those of the manager.
 //! Every step can be repeated by any manager, because all state is in the database or at the schedulers.
 
 mod access;
@@ -15,6 +15,7 @@ mod ending;
 mod fleet;
 mod grants;
 mod holdings;
+mod node_logins;
 mod nodes;
 mod order;
 pub(crate) mod pending_pods;

@@ -1,5 +1,7 @@
 //! Resolves an image's name with the logins that a job may use. They are tried in turn, so a refused one hides none that works.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_manager_db::{ANY_JOB, DbError, ExposedLogin, RegistryLogin};
@@ -8,6 +10,7 @@ use d7y_origin::{Login, Origin, OriginError, PullAccess};
 use d7y_types::Sha256Digest;
 use serde::{Deserialize, Serialize};
 
+use super::node_logins::NodeLogins;
 use super::order::Keyring;
 use crate::channels::chain;
 use crate::manager::Manager;
@@ -121,13 +124,18 @@ impl Manager {
                 }
             }
         }
+        let nodes = match reader.started_by {
+            Some(cluster) => NodeLogins::of(self, cluster).await.map_err(ResolveError::Credential)?,
+            None => None,
+        };
+        let through_nodes = nodes.map(|nodes| self.origin.through(&registry, Arc::new(nodes)));
         let with = |login: Option<Login>| match (has_all, login) {
             (true, Some(login)) => self.origin.logged_in(&registry, login),
             (true, None) => self.origin.clone(),
             // Without the manager's files, and the tokens that it has got with them.
             (false, login) => self.origin.for_visitor(&registry, login),
         };
-        Ok(logins.into_iter().map(Some).chain([None]).map(with).collect())
+        Ok(logins.into_iter().map(Some).chain([None]).map(with).chain(through_nodes).collect())
     }
 }
 

@@ -255,7 +255,7 @@ impl Run {
             Verdict::Success => {
                 self.content.first_unavailable().filter(|it| !outcome.note.contains(it)).map(str::to_owned)
             }
-            _ => None,
+            _ => self.access.remark(),
         };
         let parts = [
             Some(outcome.note).filter(|note| !note.is_empty()),

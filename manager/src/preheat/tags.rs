@@ -89,7 +89,9 @@ impl Manager {
             tags: Option<Vec<String>>,
         }
         let name = &followed.name;
-        let origins = self.origins_for(Reader::of_user(ANY_JOB, keyring), name).await;
+        let cluster = self.db.default_cluster(self.clock.wall()).await.map_err(|error| chain(&error))?;
+        let started_by = (keyring == Keyring::All).then_some(cluster.id);
+        let origins = self.origins_for(Reader { job: ANY_JOB, keyring, started_by }, name).await;
         let mut origins = origins.map_err(|error| error.sentence())?;
         let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
         let mut listed = 0;

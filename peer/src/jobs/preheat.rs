@@ -18,7 +18,7 @@ use d7y_store::{Hold, Store};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::delegated::ManagerGrant;
+use super::delegated::{self, ManagerGrant};
 use super::fetch::Fetch;
 use super::holdings::Holdings;
 use super::job::{self, Job};
@@ -175,6 +175,9 @@ impl Preheater {
             let answer = match query.kind {
                 Some(query::Kind::Check(check)) => this.check(check).await,
                 Some(query::Kind::Removal(removal)) => this.remove(&removal).await,
+                Some(query::Kind::Registry(request)) => {
+                    Box::pin(delegated::answer(&this.services.origin, request)).await
+                }
                 None => Err("this peer does not support the query; upgrade d7y-peer".to_owned()),
             };
             let answer = answer.unwrap_or_else(|problem| Answer { problem, ..Answer::default() });

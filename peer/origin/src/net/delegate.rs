@@ -32,7 +32,7 @@ pub struct DelegatedRequest {
     pub is_head: bool,
 }
 
-/// The registry's response, without any header that is about the login.
+/// The registry's response. It never contains the login.
 pub struct DelegatedResponse {
     pub status: u32,
     pub headers: HashMap<String, String>,

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_types::{ByteRange, LayerRef};
+use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, stream};
 
 use crate::error::{OriginError, Speaker};
@@ -15,13 +15,33 @@ use crate::origin::Origin;
 use crate::registry::authorization::MAX_LIFE;
 use crate::registry::endpoints::Endpoint;
 use crate::registry::fetch::{Fetcher, PassthroughRequest};
-use crate::registry::{Object, ObjectAsk, Target};
+use crate::registry::grant::{PullAccess, PullToken};
+use crate::registry::{Capability, Object, ObjectAsk, Target};
 
 /// No other header is passed on, because it may be a cookie or a token.
 const PASSED_HEADERS: [&str; 6] =
     ["content-length", "content-range", "content-encoding", "docker-content-digest", "link", "location"];
+/// The path of a request for a narrow token, before a manifest's digest. No registry has it.
+const TOKEN_PATH: &str = "token";
 
 impl Origin {
+    /// The same origin without a login of its own, for which `delegate` makes all requests to the registry.
+    pub fn through(&self, registry: &str, delegate: Arc<dyn Delegate>) -> Self {
+        Self { delegate: Some(delegate), ..self.for_visitor(registry, None) }
+    }
+
+    /// True for a result of [`Self::through`].
+    pub fn is_delegated(&self) -> bool {
+        self.delegate.is_some()
+    }
+
+    /// True when this origin has any login for the repository. The registry is not asked.
+    pub async fn has_login(&self, registry: &str, repository: &str) -> bool {
+        let Ok(route) = self.route(registry, repository, Capability::Pull).await else { return false };
+        let find = async |target: Target<'_>, _: &mut Patience| self.fetcher.tokens.has_login(target).await;
+        route.registry_only().run(repository, find).await.unwrap_or(false)
+    }
+
     /// Has `delegate` make the requests for this repository that the registry refuses, for at most `life`.
     pub fn add_delegate(
         &self,
@@ -46,6 +66,45 @@ impl Origin {
         Box::pin(origin.request_for_other(request)).await.unwrap_or_else(|error| failure(&error))
     }
 
+    /// [`Self::pull_access`] with the login of the delegate.
+    pub(super) async fn borrow_token(
+        &self,
+        delegate: &Arc<dyn Delegate>,
+        registry: &str,
+        repository: &str,
+        manifest: Sha256Digest,
+    ) -> Result<PullAccess, OriginError> {
+        self.check_login(registry, repository, &manifest.to_string()).await?;
+        let path = format!("{TOKEN_PATH}/{manifest}");
+        let request = DelegatedRequest {
+            registry: registry.into(),
+            repository: repository.into(),
+            path,
+            ..Default::default()
+        };
+        let token = delegate.send(request).await.ok().and_then(|lent| {
+            let life = Duration::from_secs(lent.headers.get("seconds")?.parse().ok()?);
+            PullToken::new(lent.headers.get("authorization")?, life)
+        });
+        Ok(token.map_or(PullAccess::Password, |token| PullAccess::with_token(token, repository)))
+    }
+
+    /// Answers [`Self::borrow_token`].
+    async fn lend_token(
+        &self,
+        request: &DelegatedRequest,
+        manifest: Sha256Digest,
+    ) -> Result<DelegatedResponse, OriginError> {
+        let mut headers = HashMap::new();
+        if let PullAccess::Token(token) =
+            self.pull_access(&request.registry, &request.repository, manifest).await?
+        {
+            headers.insert("authorization".to_owned(), token.expose().to_owned());
+            headers.insert("seconds".to_owned(), token.life().as_secs().to_string());
+        }
+        Ok(DelegatedResponse::bare(200, headers))
+    }
+
     async fn request_for_other(&self, request: &DelegatedRequest) -> Result<DelegatedResponse, OriginError> {
         let (path, query) = request.path.split_once('?').unwrap_or((request.path.as_str(), ""));
         let query = Some(query.to_owned());
@@ -55,6 +114,9 @@ impl Origin {
             Some(("blobs", digest)) => Object::Blob(digest.parse().map_err(|_| unknown())?),
             Some(("manifests", name)) if is_reference(name) => Object::Manifest(name),
             Some(("tags", "list")) => Object::Passed(&tags),
+            Some((TOKEN_PATH, digest)) => {
+                return self.lend_token(request, digest.parse().map_err(|_| unknown())?).await;
+            }
             _ => return Err(unknown()),
         };
         let want = match request.length {

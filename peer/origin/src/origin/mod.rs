@@ -19,7 +19,7 @@ use d7y_types::{Expense, LayerRef, Sha256Digest};
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::error::OriginError;
 use crate::net::addresses::Reach;
-use crate::net::{BudgetTurns, Contact, HostStats, Hosts, Patience, Proxies, Transport, Want};
+use crate::net::{BudgetTurns, Contact, Delegate, HostStats, Hosts, Patience, Proxies, Transport, Want};
 use crate::registry::authorization::MAX_LIFE;
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
@@ -54,6 +54,8 @@ pub struct Origin {
     pub(crate) caller_retries: bool,
     pub(crate) contact: Option<Contact>,
     pub(crate) known_manifests: Option<Arc<KnownManifests>>,
+    /// See [`Self::through`].
+    pub(crate) delegate: Option<Arc<dyn Delegate>>,
 }
 
 impl Origin {
@@ -137,6 +139,7 @@ impl Origin {
             caller_retries: false,
             contact: None,
             known_manifests: None,
+            delegate: None,
         })
     }
 
@@ -304,6 +307,9 @@ impl Origin {
         repository: &str,
         manifest: Sha256Digest,
     ) -> Result<PullAccess, OriginError> {
+        if let Some(delegate) = &self.delegate {
+            return self.borrow_token(delegate, registry, repository, manifest).await;
+        }
         self.pull_access_by(registry, repository, Object::Manifest(&manifest.to_string())).await
     }
 
@@ -384,6 +390,9 @@ impl Origin {
         patience.contact = self.contact.clone();
         let mut endpoints = registries.endpoints(registry)?;
         let itself = endpoints.pop();
+        if let (Some(delegate), Some(itself)) = (&self.delegate, &itself) {
+            return Ok(Route::new(vec![itself.through(delegate.clone())], None, patience));
+        }
         endpoints.retain(|mirror| mirror.capabilities.has(capability));
         endpoints.extend(itself);
         // Who has answered at a port is there, though not at this moment.

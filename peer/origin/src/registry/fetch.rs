@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use d7y_types::{ByteRange, Expense, Sha256Digest};
+use futures_util::FutureExt;
 use http::header::{ACCEPT, AUTHORIZATION, REFERER};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use url::Url;
@@ -92,7 +93,7 @@ impl Fetcher {
             && self.tokens.logged_in.has(target.repository)
             && self.tokens.current(target).is_none()
             && !self.tokens.has_login(target).await.unwrap_or(false);
-        if lacks_login && let Some(reply) = Box::pin(self.get_delegated(target, object, patience)).await {
+        if lacks_login && let Some(reply) = self.get_delegated(target, object, patience).boxed().await {
             return reply;
         }
         let error = match self.get_authorized(target, object, patience).await {
@@ -103,7 +104,7 @@ impl Fetcher {
             ) => error,
             reply => return reply,
         };
-        let delegated = Box::pin(self.get_delegated(target, object, patience)).await;
+        let delegated = self.get_delegated(target, object, patience).boxed().await;
         delegated.unwrap_or_else(|| Err(self.tokens.explain(target, error)))
     }
 
