@@ -12,7 +12,7 @@ use d7y_chassis::{Preflight, Reloads};
 use d7y_fuse::inherited;
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
-use d7y_origin::Origin;
+use d7y_origin::{Origin, OriginConfig};
 use d7y_peer_engine::cache::CHECK_STORE_EVERY;
 use d7y_store::{Store, StoreError, StoreOptions};
 use d7y_transfer::ServerLimits;
@@ -232,8 +232,8 @@ pub fn preflight(config: &Config, checks: &mut Preflight<'_>) {
 
 /// Opens the origins. A problem that the check missed, such as a file that has gone since, is a configuration fault too.
 fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
-    let origin =
-        Origin::new(config.origins()).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))?;
+    let origins = OriginConfig { uses_kubelet_providers: true, ..config.origins() };
+    let origin = Origin::new(origins).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))?;
     // What a seed reads, others have named; so have the clients of a mirror that other machines reach.
     let has_open_mirror = config.mirror.listen.is_some_and(|address| !address.ip().is_loopback());
     let reads_for_others = has_open_mirror || (config.role == Role::Seed && is_reachable(config));

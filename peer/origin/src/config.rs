@@ -49,6 +49,9 @@ pub struct OriginConfig {
     /// See [`Self::for_tenant`].
     #[serde(skip)]
     pub is_for_tenant: bool,
+    /// Only the peer may use the logins of the kubelet's credential providers.
+    #[serde(skip)]
+    pub uses_kubelet_providers: bool,
 }
 
 impl Default for OriginConfig {
@@ -67,6 +70,7 @@ impl Default for OriginConfig {
             own_mirror: None,
             own_proxy: None,
             is_for_tenant: false,
+            uses_kubelet_providers: false,
         }
     }
 }

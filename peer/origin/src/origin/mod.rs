@@ -27,6 +27,7 @@ use crate::registry::endpoints::{Endpoint, Registries, check_repository, host_in
 use crate::registry::fetch::MAX_DOCUMENT_BYTES;
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::helper::Helpers;
+use crate::registry::providers::KubeletProviders;
 use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens};
 use crate::tree::disk::FileRoots;
 use crate::web::access::FileAccess;
@@ -123,7 +124,11 @@ impl Origin {
             proxies,
             max_retry_after: config.retry.max_retry_after.get(),
         });
-        let fetcher = Arc::new(Fetcher::new(transport.clone(), Tokens::new(transport, store)));
+        let mut tokens = Tokens::new(transport.clone(), store);
+        if kept.uses_kubelet_providers {
+            tokens.providers = KubeletProviders::from_env(variable, kept.timeouts.credential_helper.get());
+        }
+        let fetcher = Arc::new(Fetcher::new(transport, tokens));
         let (registries, retry) = (Arc::new(registries), config.retry);
         Ok(Self {
             fetcher,

@@ -104,7 +104,7 @@ impl Helpers {
 }
 
 /// Returns the exit status and the standard output. The start of the standard error goes to `errors`.
-async fn converse(
+pub(super) async fn converse(
     child: &mut Child,
     server: &str,
     errors: &mut Vec<u8>,

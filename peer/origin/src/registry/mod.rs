@@ -13,6 +13,7 @@ pub mod grant;
 pub mod helper;
 mod locations;
 pub mod logged_in;
+pub mod providers;
 pub mod refusal;
 pub mod route;
 pub mod token;

@@ -17,6 +17,7 @@ use crate::registry::credentials::{CredentialStore, Login};
 use crate::registry::endpoints::Endpoint;
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::logged_in::LoggedIn;
+use crate::registry::providers::KubeletProviders;
 
 mod early;
 mod pull_login;
@@ -83,6 +84,8 @@ pub(crate) struct Tokens {
     /// True when these tokens are a visitor's, who is given nothing that is configured here for the registries.
     are_a_visitors: bool,
     pub logged_in: LoggedIn,
+    /// Asked if `store` has no login.
+    pub providers: Option<KubeletProviders>,
 }
 
 /// The endpoint and the repository that a token is for.
@@ -104,6 +107,7 @@ impl Tokens {
             logins: Mutex::new(LruCache::new(MAX_TOKENS)),
             are_a_visitors: false,
             logged_in: LoggedIn::default(),
+            providers: None,
         }
     }
 
@@ -370,6 +374,9 @@ impl Tokens {
         }
         let registry = &target.endpoint.name;
         let found = self.store.find(registry).await;
+        if let (Ok(None), Some(providers)) = (&found, &self.providers) {
+            return Ok(providers.find(registry, target.repository).await);
+        }
         found.map_err(|source| OriginError::Credentials { registry: registry.clone(), source })
     }
 

@@ -179,6 +179,39 @@ async fn a_failing_helper_leaves_public_blobs_readable_and_is_blamed_for_private
 }
 
 #[tokio::test]
+async fn a_credential_provider_of_the_kubelet_runs_again_only_after_its_cache_duration() {
+    let (registry, layer) = serving(Access::Basic("robot", "hunter2"), 10).await;
+    let (directory, host) = (tempfile::tempdir().unwrap(), registry.host());
+    let (file, requests) = (directory.path().join("providers.yaml"), directory.path().join("requests"));
+    let reply = serde_json::json!({ "cacheDuration": "1h0m0s", "auth": { &host: { "username": "robot", "password": "hunter2" } } });
+    let provider = serde_json::json!({
+        "name": "sh",
+        "apiVersion": "credentialprovider.kubelet.k8s.io/v1",
+        "matchImages": [format!("{host}/app")],
+        "defaultCacheDuration": "0s",
+        "args": ["-c", "cat >>$REQUESTS; echo $REPLY_TEXT"],
+        "env": [{ "name": "REQUESTS", "value": requests }, { "name": "REPLY_TEXT", "value": reply.to_string() }],
+    });
+    std::fs::write(&file, format!("kind: CredentialProviderConfig\nproviders:\n- {provider}\n")).unwrap();
+    let variable = |name: &str| match name {
+        "KUBELET_CREDENTIAL_PROVIDER_CONFIG" => Some(file.display().to_string()),
+        "KUBELET_CREDENTIAL_PROVIDER_BIN_DIR" => Some("/bin".to_owned()),
+        _ => None,
+    };
+    Origin::in_environment(config(), &variable).unwrap().probe(&layer).await.unwrap_err();
+    let origin =
+        Origin::in_environment(OriginConfig { uses_kubelet_providers: true, ..config() }, &variable).unwrap();
+    origin.for_visitor(&host, None).probe(&layer).await.unwrap_err();
+    origin.probe(&registry.add_blob("other", content(10))).await.unwrap_err();
+    for runs in [1, 1, 2] {
+        origin.probe(&layer).await.unwrap();
+        let image = format!(r#""image":"{host}/app""#);
+        assert_eq!(std::fs::read_to_string(&requests).unwrap().matches(&image).count(), runs);
+        skip(2000).await;
+    }
+}
+
+#[tokio::test]
 async fn the_token_field_that_is_not_empty_is_used() {
     for answer in [r#"{"token":"","access_token":"GOOD"}"#, r#"{"token":"GOOD","access_token":""}"#] {
         let (registry, layer) = serving(Access::Refused(403), 10).await;

@@ -151,6 +151,12 @@ pub fn release_field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
         .map(|value| value.trim_matches('"'))
 }
 
+/// The values of these flags of the kubelet. `None` while it is not running.
+pub fn kubelet_flags<const N: usize>(root: &Path, names: [&str; N]) -> Option<[Option<String>; N]> {
+    let words = Host(root).process("kubelet")?;
+    Some(names.map(|name| flag(&words, name).map(str::to_owned)))
+}
+
 /// The flag or file, if any, that tells the kubelet to use this socket.
 pub fn kubelet_reference(root: &Path, socket: &Path) -> Option<String> {
     let (host, socket) = (Host(root), socket.to_string_lossy());

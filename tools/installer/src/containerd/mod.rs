@@ -28,7 +28,8 @@ pub use install::{
     replace,
 };
 pub use layout::{
-    DockerService, Layout, Unsupported, check_system, kubelet_reference, loses_etc, release_field,
+    DockerService, Layout, Unsupported, check_system, kubelet_flags, kubelet_reference, loses_etc,
+    release_field,
 };
 pub use record::{RECORD, Record, Stage};
 pub use stanza::{CriSettings, NAME, PROXY, Registries, Stanza, UserNamespaces};

@@ -1,10 +1,13 @@
-//! Gives the peer the proxy that containerd pulls through.
+//! Gives the peer the proxy that containerd pulls through, and the kubelet's credential providers.
 
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use d7y_origin::PROVIDER_FLAGS;
+
 use super::files::{Content, Edit};
 use super::paths::PROXY_VARIABLES;
+use crate::containerd::kubelet_flags;
 
 /// The wanted state of the file that the peer's unit reads. `None` leaves it alone, because containerd is not running.
 ///
@@ -16,6 +19,7 @@ pub fn edit(root: &Path, containerd_socket: &Path, warnings: &mut Vec<String>) -
     if ["_proxy=\"https://", "_proxy=\"socks"].iter().any(|kind| text.contains(kind)) {
         warnings.push("containerd uses an HTTPS or SOCKS proxy, which d7y does not support; set origin.proxy to an HTTP proxy".into());
     }
+    let text = text + &provider_variables(root);
     // A proxy's URL may hold a password.
     let content = if text.is_empty() { Content::Absent } else { Content::Secret(text) };
     Some(Edit::new(root.join(PROXY_VARIABLES), content).read_by("d7y-peer"))
@@ -33,16 +37,56 @@ fn variables(environment: &str) -> String {
     if value("https_proxy").or(value("http_proxy")).is_none() {
         return String::new();
     }
-    let quoted = |value: &str| {
-        ["\\", "\"", "$", "`"].iter().fold(value.to_owned(), |text, it| text.replace(it, &format!("\\{it}")))
+    ["https_proxy", "http_proxy", "no_proxy"]
+        .into_iter()
+        .filter_map(|name| Some(line(name, value(name)?)))
+        .collect()
+}
+
+/// The lines for the kubelet's credential providers. They stay as they are while the kubelet is not running.
+fn provider_variables(root: &Path) -> String {
+    let names = PROVIDER_FLAGS.map(|(_, name)| name);
+    let Some(values) = kubelet_flags(root, PROVIDER_FLAGS.map(|(flag, _)| flag)) else {
+        let text = std::fs::read_to_string(root.join(PROXY_VARIABLES)).unwrap_or_default();
+        return text
+            .split_inclusive('\n')
+            .filter(|line| names.iter().any(|name| line.starts_with(name)))
+            .collect();
     };
-    let line = |name| Some(format!("{name}=\"{}\"\n", quoted(value(name)?)));
-    ["https_proxy", "http_proxy", "no_proxy"].into_iter().filter_map(line).collect()
+    names.into_iter().zip(values).filter_map(|(name, value)| Some(line(name, &value?))).collect()
+}
+
+fn line(name: &str, value: &str) -> String {
+    let quoted =
+        ["\\", "\"", "$", "`"].iter().fold(value.to_owned(), |text, it| text.replace(it, &format!("\\{it}")));
+    format!("{name}=\"{quoted}\"\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credential_providers_come_from_the_kubelet_and_stay_while_it_restarts() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            std::fs::create_dir_all(root.path().join(path).parent().unwrap()).unwrap();
+            std::fs::write(root.path().join(path), text).unwrap();
+        };
+        let expected =
+            "KUBELET_CREDENTIAL_PROVIDER_CONFIG=\"/p.json\"\nKUBELET_CREDENTIAL_PROVIDER_BIN_DIR=\"/bin\"\n";
+        write("proc/7/comm", "kubelet\n");
+        write(
+            "proc/7/cmdline",
+            "kubelet\0--image-credential-provider-config=/p.json\0--image-credential-provider-bin-dir\0/bin\0",
+        );
+        assert_eq!(provider_variables(root.path()), expected);
+        write(PROXY_VARIABLES, &format!("no_proxy=\"a\"\n{expected}"));
+        write("proc/7/cmdline", "kubelet\0");
+        assert_eq!(provider_variables(root.path()), "");
+        write("proc/7/comm", "other\n");
+        assert_eq!(provider_variables(root.path()), expected);
+    }
 
     #[test]
     fn only_proxy_variables_are_copied() {
