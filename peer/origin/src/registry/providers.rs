@@ -92,6 +92,10 @@ impl KubeletProviders {
             providers.into_iter().find(|it| it.match_images.iter().any(|pattern| covers(pattern, image)));
         let Some(provider) = found else { return Ok((None, RETRY_AFTER)) };
         let mut command = Command::new(self.programs.join(&provider.name));
+        // The peer's own variables may be its secrets.
+        command
+            .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"D7Y_")));
         command.args(provider.args.unwrap_or_default()).kill_on_drop(true);
         command.envs(provider.env.iter().flatten().filter_map(|it| it.get("name").zip(it.get("value"))));
         let mut child =
