@@ -159,6 +159,10 @@ where
 
 fn shown(login: &RegistryLogin) -> Login {
     match login.expose().clone() {
+        // Docker's credential helpers and `d7y preheat` mark an identity token with this user name.
+        ExposedLogin::Password { username, password } if username == "<token>" => {
+            Login::IdentityToken(password)
+        }
         ExposedLogin::Password { username, password } => Login::Password { user: username, password },
         ExposedLogin::Authorization(header) => {
             user_and_password(&header).unwrap_or(Login::Authorization(header))
@@ -175,4 +179,14 @@ fn user_and_password(header: &str) -> Option<Login> {
     plain
         .split_once(':')
         .map(|(user, password)| Login::Password { user: user.into(), password: password.into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_identity_token_comes_under_a_reserved_user_name() {
+        assert_eq!(shown(&RegistryLogin::password("<token>", "t")), Login::IdentityToken("t".into()));
+    }
 }
