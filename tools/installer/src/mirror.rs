@@ -126,7 +126,7 @@ fn configure_containerd(args: &ConfigArgs) -> Result<()> {
     let configured: Vec<_> = listed.map(in_etc).collect();
     // nerdctl searches both without being told.
     let usual = [args.etc.join("containerd/certs.d"), args.etc.join("docker/certs.d")];
-    let is_set = config.exists() && !configured.is_empty();
+    let is_set = !configured.is_empty() && (config.exists() || configured != usual);
     let directories = if is_set { &configured } else { certs::assumed(&usual) };
     let place =
         certs::place(directories, &args.at).context("containerd has no directory for registry settings")?;

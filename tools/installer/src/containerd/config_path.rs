@@ -19,7 +19,7 @@ use super::version::Version;
 
 /// containerd uses this if the value is empty. From 2.2.2 on, `containerd config dump` does not show it.
 pub const DEFAULT: &str = "/etc/containerd/certs.d:/etc/docker/certs.d";
-const DEFAULT_SINCE: Version = Version { major: 2, minor: 2 };
+const DEFAULT_SINCE: Version = Version { major: 2, minor: 2, patch: 0 };
 const OLD_KEY: [&str; 4] = ["plugins", CRI_1, "registry", "config_path"];
 const NEW_KEY: [&str; 4] = ["plugins", CRI_2, "registry", "config_path"];
 /// containerd's migration replaces the new table with the old one.
@@ -119,9 +119,15 @@ pub fn recorded(document: &Document) -> Option<&str> {
 }
 
 /// The user's value and its file, where d7y has a file of its own. The dump would show d7y's value.
-pub fn beside(version: Version, config: &Path, drop_in: Option<&Path>) -> (String, Option<PathBuf>) {
-    let main = Import::read(config);
-    let imported = main.iter().flat_map(|main| imports::list(config, &main.document)).collect::<Vec<_>>();
+pub fn beside(
+    version: Version,
+    root: &Path,
+    config: &Path,
+    drop_in: Option<&Path>,
+) -> (String, Option<PathBuf>) {
+    let (main, empty) = (Import::read(config), Document::empty());
+    let document = main.as_ref().map_or(&empty, |main| &main.document);
+    let imported = imports::list(config, document, imports::default_pattern(version, root));
     // k0s imports a merged copy of the drop-ins.
     let entries = drop_in.and_then(|file| fs::read_dir(file.parent()?).ok()).into_iter().flatten().flatten();
     let mut others: Vec<_> = entries.map(|entry| entry.path()).collect();

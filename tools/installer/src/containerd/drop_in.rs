@@ -20,7 +20,7 @@ pub struct DropIn {
 impl DropIn {
     /// `config` is the distribution's file, and `path` is d7y's.
     pub fn new(stanza: &Stanza, stage: Stage, root: &Path, config: &Path, path: &Path) -> Result<Self> {
-        let (own, _) = config_path::beside(stanza.version(), config, Some(path));
+        let (own, _) = config_path::beside(stanza.version(), root, config, Some(path));
         let mut linked = None;
         let text = match stage {
             Stage::Selected => {

@@ -13,6 +13,7 @@ use toml_edit::{Item, Value};
 use super::document::Document;
 use super::install::read;
 use super::stanza::CRI_1;
+use super::version::Version;
 
 pub struct Import {
     pub path: PathBuf,
@@ -32,10 +33,19 @@ impl Import {
     }
 }
 
-/// The imports of `document`, which is the file `path`, in the order in which containerd merges them.
-/// Unreadable files are left out, because containerd itself reports them.
-pub fn list(path: &Path, document: &Document) -> Vec<Import> {
-    let (mut pending, mut found) = (VecDeque::from(named_in(path, document)), Vec::<Import>::new());
+/// The files that containerd imports if its main file is missing or has no `imports` key, wherever that file is. `root` is `/` except in tests.
+/// From 2.2 on, `containerd config dump` shows this pattern, but only 2.3.9 and 2.4.4 began to load it.
+pub fn default_pattern(Version { major, minor, patch }: Version, root: &Path) -> Option<PathBuf> {
+    let is_loaded = (major, minor, patch) >= (2, 4, 4) || ((major, minor) == (2, 3) && patch >= 9);
+    is_loaded.then(|| root.join("etc/containerd/conf.d/*.toml"))
+}
+
+/// The imports of `document`, which is the main file `path`, in the order in which containerd merges them.
+/// `default` is the [`default_pattern`]. Unreadable files are left out, because containerd itself reports them.
+pub fn list(path: &Path, document: &Document, default: Option<PathBuf>) -> Vec<Import> {
+    let default = default.filter(|_| document.get(&["imports"]).is_none());
+    let first = default.map_or_else(|| named_in(path, document), |pattern| expand(&pattern));
+    let (mut pending, mut found) = (VecDeque::from(first), Vec::<Import>::new());
     let main = fs::canonicalize(path).ok();
     while let Some(next) = pending.pop_front() {
         let Ok(real) = fs::canonicalize(&next) else { continue };
@@ -68,4 +78,37 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
         paths.sort();
     }
     paths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conf_d_is_loaded_by_new_versions_unless_the_main_file_has_imports() {
+        let root = tempfile::tempdir().unwrap();
+        let etc = root.path().join("etc/containerd");
+        fs::create_dir_all(etc.join("conf.d")).unwrap();
+        for name in ["conf.d/b.toml", "conf.d/a.toml", "conf.d/c.toml.old", "own.toml"] {
+            fs::write(etc.join(name), "").unwrap();
+        }
+        for (version, main, expected) in [
+            ("2.4.4", "", "a.toml b.toml"),
+            ("v2.3.9-k3s1", "version = 3", "a.toml b.toml"),
+            ("2.5.0-beta.0", "", "a.toml b.toml"),
+            ("2.4.4", "imports = []", ""),
+            ("2.4.4", "imports = ['own.toml']", "own.toml"),
+            ("2.4.3", "", ""),
+            ("2.4", "", ""),
+            ("2.3.8", "", ""),
+            ("2.2.10", "", ""),
+            ("1.7.27", "", ""),
+        ] {
+            let default = default_pattern(version.parse().unwrap(), root.path());
+            let found = list(&etc.join("config.toml"), &Document::parse(main).unwrap(), default);
+            let names: Vec<_> =
+                found.iter().map(|it| it.path.file_name().unwrap().to_str().unwrap()).collect();
+            assert_eq!(names.join(" "), expected, "{version}: {main}");
+        }
+    }
 }

@@ -15,6 +15,7 @@ use super::links::{self, Link};
 use super::mounts::is_read_only;
 use super::stanza::{self, NAME, Stanza};
 
+pub const DEFAULT_CONFIG: &str = "/etc/containerd/config.toml";
 /// The largest file that is taken for a configuration, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Mode of a file that was not there before.
@@ -65,7 +66,7 @@ impl Installation {
         if !is_complete {
             self.stanza.apply(&mut document)?;
         }
-        let mut imports = imports::list(&self.path, &document);
+        let mut imports = self.imports(&document);
         // A user who keeps d7y's settings in an import also sets `config_path` by hand.
         let narrow = self.stanza.uses_transfer_service() && document.get(stanza::PROXY).is_some();
         let links =
@@ -80,7 +81,7 @@ impl Installation {
             let effective = check(program, &path, &document.to_string())?;
             // containerd has read the import as it is now.
             if imports.is_empty() || self.stanza.is_2() {
-                in_effect(&effective, &imports::list(&self.path, &document))?;
+                in_effect(&effective, &self.imports(&document))?;
             }
         }
         let image_fs = self.stanza.image_fs_directory(&document);
@@ -93,7 +94,7 @@ impl Installation {
         let old = read(&path)?;
         let mut document = Document::parse(old.as_deref().unwrap_or_default())
             .context("containerd's configuration is not valid TOML")?;
-        let mut imports = imports::list(&self.path, &document);
+        let mut imports = self.imports(&document);
         let links = self.edit_config_path((&mut document, &mut imports), &path, None, false)?;
         match (keep_plugin, document.get(stanza::PROXY).is_some()) {
             (false, _) => stanza::take_out(&mut document, &last_without_stanza(&path))?,
@@ -155,6 +156,11 @@ impl Installation {
         }
         let directories = |value: &str| config_path::directories(&self.root, value);
         Ok(links::needed(&directories(&linked), &[directories(&current), directories(&recorded)].concat()))
+    }
+
+    fn imports(&self, main: &Document) -> Vec<Import> {
+        let default = imports::default_pattern(self.stanza.version(), &self.root);
+        imports::list(&self.path, main, default.filter(|_| self.is_for_this_host))
     }
 
     /// Whether containerd has all of it already, from the file or from what that imports.
@@ -253,7 +259,7 @@ pub fn cri_file(stanza: &Stanza, config: &Path) -> Result<PathBuf> {
 
 /// The import that replaces the CRI plugin's whole table. containerd 2.x merges tables key by key.
 fn overriding(stanza: &Stanza, path: &Path, document: &Document) -> Option<Import> {
-    imports::list(path, document).into_iter().rfind(|import| !stanza.is_2() && import.has_cri_table())
+    imports::list(path, document, None).into_iter().rfind(|import| !stanza.is_2() && import.has_cri_table())
 }
 
 fn selects_d7y(document: &Document) -> bool {
@@ -302,12 +308,11 @@ fn check(program: &Path, path: &Path, text: &str) -> Result<Document> {
 pub fn dump(program: &Path, config: &Path) -> Result<Document> {
     let shown = program.display();
     let mut command = Command::new(program);
-    let output = command
-        .arg("--config")
-        .arg(config)
-        .args(["config", "dump"])
-        .output()
-        .with_context(|| format!("cannot run {shown}"))?;
+    // The default file is optional, but containerd 2.3.9 and 2.4.4 refuse a missing file that the flag names.
+    if config != Path::new(DEFAULT_CONFIG) || config.exists() {
+        command.arg("--config").arg(config);
+    }
+    let output = command.args(["config", "dump"]).output().with_context(|| format!("cannot run {shown}"))?;
     if !output.status.success() {
         bail!("{shown} config dump failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     }

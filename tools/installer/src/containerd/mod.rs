@@ -6,7 +6,7 @@ pub mod cri;
 mod document;
 mod drop_in;
 pub mod images;
-mod imports;
+pub mod imports;
 mod install;
 pub mod kubelet;
 mod layer_copy;
@@ -24,8 +24,8 @@ pub use api::Api;
 pub use document::Document;
 pub use drop_in::DropIn;
 pub use install::{
-    Installation, Outcome, all_backups, back_up, cri_file, dump, file_to_replace, make_image_fs, read,
-    replace,
+    DEFAULT_CONFIG, Installation, Outcome, all_backups, back_up, cri_file, dump, file_to_replace,
+    make_image_fs, read, replace,
 };
 pub use layout::{
     DockerService, Layout, Unsupported, check_system, kubelet_flags, kubelet_reference, loses_etc,
@@ -35,7 +35,6 @@ pub use record::{RECORD, Record, Stage};
 pub use stanza::{CriSettings, NAME, PROXY, Registries, Stanza, UserNamespaces};
 pub use version::Version;
 
-pub const DEFAULT_CONFIG: &str = "/etc/containerd/config.toml";
 pub const DEFAULT_PROGRAM: &str = "containerd";
 pub const DEFAULT_SOCKET: &str = "/run/d7y/snapshotter.sock";
 pub const DEFAULT_ROOT: &str = "/var/lib/d7y/snapshotter";

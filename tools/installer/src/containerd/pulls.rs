@@ -15,7 +15,7 @@ use super::version::Version;
 pub const DISABLE_ANNOTATIONS: &str = "disable_snapshot_annotations";
 pub const ANNOTATIONS_EXPORT: &str = "enable_remote_snapshot_annotations";
 /// The first containerd whose CRI plugin can pull through the transfer service.
-pub const TRANSFER_SINCE: Version = Version { major: 2, minor: 1 };
+pub const TRANSFER_SINCE: Version = Version { major: 2, minor: 1, patch: 0 };
 const VERIFIER_DIRECTORY: [&str; 3] = ["plugins", "io.containerd.image-verifier.v1.bindir", "bin_dir"];
 /// Any other value of `max_concurrent_downloads` makes pulls local.
 const DEFAULT_DOWNLOADS: i64 = 3;

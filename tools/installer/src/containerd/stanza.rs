@@ -19,7 +19,7 @@ pub const PROXY: &[&str] = &["proxy_plugins", NAME];
 /// The tables in which the CRI plugin of 1.x and that of 2.x are told their snapshotter.
 const IMAGES: [&[&str]; 2] = [&["plugins", CRI_1, "containerd"], &["plugins", CRI_2]];
 /// The oldest containerd whose proxy snapshotters d7y is tested with.
-const OLDEST: Version = Version { major: 1, minor: 6 };
+const OLDEST: Version = Version { major: 1, minor: 6, patch: 0 };
 
 /// The capability of a snapshotter whose mounts may be idmapped. Without it containerd copies an image for each range of
 /// users that a container with a user namespace has.

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 pub struct Version {
     pub major: u32,
     pub minor: u32,
+    pub patch: u32,
 }
 
 impl Version {
@@ -40,7 +41,9 @@ impl FromStr for Version {
             digits.parse::<u32>().ok()
         });
         match (numbers.next().flatten(), numbers.next().flatten()) {
-            (Some(major), Some(minor)) => Ok(Self { major, minor }),
+            (Some(major), Some(minor)) => {
+                Ok(Self { major, minor, patch: numbers.next().flatten().unwrap_or(0) })
+            }
             _ => bail!("{text:?} is not a version such as 1.7 or 2.2.0"),
         }
     }

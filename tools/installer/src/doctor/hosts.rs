@@ -67,7 +67,9 @@ impl Hosts<'_> {
                 (self.config, None, main.get(PROXY).is_none() && self.effective.get(PROXY).is_some())
             }
         };
-        is_needed.then(|| config_path::beside(self.version, config, drop_in).1.unwrap_or(config.to_owned()))
+        is_needed.then(|| {
+            config_path::beside(self.version, Path::new("/"), config, drop_in).1.unwrap_or(config.to_owned())
+        })
     }
 
     fn replaced(&self, value: &str) -> Check {

@@ -72,7 +72,7 @@ pub async fn run(
         signal = d7y_command::signals::ended() => signal.map(drop),
         result = keep_key(membership, key_file, interval, health) => result,
         result = keep_listed(entry.as_ref(), &listing) => result,
-        () = report(status, listed, interval) => Ok(()),
+        () = report(status, entry.as_ref(), listed, interval) => Ok(()),
     };
     ended.and(entry.as_ref().map_or(Ok(()), Entry::remove))
 }
@@ -130,10 +130,19 @@ async fn keep_listed(entry: Option<&Entry>, listing: &watch::Sender<Listing>) ->
 }
 
 /// This is a loop of its own, so that a slow API server does not delay the removal of the entry.
-async fn report(status: &Status<'_>, mut listing: watch::Receiver<Listing>, interval: Duration) {
+async fn report(
+    status: &Status<'_>,
+    entry: Option<&Entry>,
+    mut listing: watch::Receiver<Listing>,
+    interval: Duration,
+) {
     let mut reported: HashMap<&str, (String, Instant)> = HashMap::new();
     let mut listed: Option<(Instant, Usage)> = None;
     loop {
+        let node = status.node().await;
+        if let (Some(entry), Ok(node)) = (entry, &node) {
+            entry.note_node(node, Path::new("/"));
+        }
         let now = listing.borrow_and_update().clone();
         let mut warnings = Vec::new();
         match &now {
@@ -144,7 +153,7 @@ async fn report(status: &Status<'_>, mut listing: watch::Receiver<Listing>, inte
             }
             Listing::Listed(findings) => {
                 let (since, usage) = listed.get_or_insert_with(|| (Instant::now(), Usage::default()));
-                match observe(status).await {
+                match observe(node).await {
                     Ok((node, requests)) => {
                         let problem = usage.problem(&node, findings, requests, since.elapsed());
                         warnings.extend(problem.map(|message| ("MirrorUnused", message)));
@@ -168,9 +177,9 @@ async fn report(status: &Status<'_>, mut listing: watch::Receiver<Listing>, inte
     }
 }
 
-async fn observe(status: &Status<'_>) -> Result<(serde_json::Value, Requests)> {
-    // In this order, the requests include those for every image of the Node.
-    let node = status.node().await?;
+/// The Node has been read first, so the requests include those for each of its images.
+async fn observe(node: Result<serde_json::Value>) -> Result<(serde_json::Value, Requests)> {
+    let node = node?;
     let metrics =
         d7y_command::http::get(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)), "/metrics").await?;
     Ok((node, Requests::parse(&metrics.body).context("the peer's metrics lack the mirror's counters")?))

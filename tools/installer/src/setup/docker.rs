@@ -16,7 +16,7 @@ use crate::containerd::{self, DockerService, NAME, Unsupported, Version};
 
 pub const UNIT: &str = "docker";
 /// The first Docker Engine that d7y supports with the containerd image store.
-const OLDEST: Version = Version { major: 25, minor: 0 };
+const OLDEST: Version = Version { major: 25, minor: 0, patch: 0 };
 const DRIVER: &str = "storage-driver";
 const FEATURES: &str = "features";
 const IMAGE_STORE: &str = "containerd-snapshotter";

@@ -2,14 +2,16 @@
 //!
 //! The pod sees only containerd's configuration directory and the directories of `--mirror-certs`, each at its path on the host.
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_chassis::durable::{self, Readers};
+use serde_json::Value;
 use toml_edit::{Array, DocumentMut, Item, TableLike};
 
 use super::AT;
-use crate::containerd::{Document, Registries, read, replace};
+use crate::containerd::{Document, Registries, Version, imports, read, replace};
 use crate::mirror::certs;
 
 pub struct Entry {
@@ -17,6 +19,8 @@ pub struct Entry {
     writable: Vec<PathBuf>,
     /// The peer's `origin.certsDirectory`.
     of_peer: PathBuf,
+    /// containerd's [`imports::default_pattern`]. It depends on the version, which the pod learns only from its Node.
+    default_imports: RefCell<Option<PathBuf>>,
 }
 
 /// What is known about containerd once the entry is written.
@@ -46,7 +50,14 @@ struct Plan {
 impl Entry {
     /// Returns `None` if there is no directory to write to.
     pub fn new(writable: Vec<PathBuf>, of_peer: PathBuf) -> Option<Self> {
-        (!writable.is_empty()).then_some(Self { writable, of_peer })
+        (!writable.is_empty()).then_some(Self { writable, of_peer, default_imports: RefCell::default() })
+    }
+
+    /// Notes containerd's version. `root` is `/` except in tests.
+    pub fn note_node(&self, node: &Value, root: &Path) {
+        let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default();
+        let version = runtime.strip_prefix("containerd://").and_then(|text| text.parse::<Version>().ok());
+        *self.default_imports.borrow_mut() = version.and_then(|it| imports::default_pattern(it, root));
     }
 
     /// Writes the entry where it belongs now, and removes it elsewhere. After an error there is no entry.
@@ -69,8 +80,8 @@ impl Entry {
     }
 
     fn prepare(&self) -> Result<Plan> {
-        let config =
-            self.writable.first().and_then(|first| Config::read(&first.with_file_name("config.toml")));
+        let main = self.writable.first().map(|first| first.with_file_name("config.toml"));
+        let config = main.and_then(|main| Config::read(&main, self.default_imports.borrow().clone()));
         let configured =
             config.as_ref().map(|config| &config.config_path[..]).filter(|path| !path.is_empty());
         let directories = configured.unwrap_or_else(|| certs::assumed(&self.writable));
@@ -127,21 +138,20 @@ impl Entry {
 }
 
 impl Config {
-    fn read(file: &Path) -> Option<Self> {
-        let parse = |file: &Path| Document::parse(&read(file).ok()??).ok();
-        let main = parse(file)?;
-        let patterns = main.get(&["imports"]).and_then(Item::as_array).into_iter().flatten();
-        let imports =
-            patterns.filter_map(|pattern| matching(&file.with_file_name("").join(pattern.as_str()?)));
-        let imports: Vec<_> = imports.flatten().filter_map(|file| parse(&file)).collect();
+    fn read(file: &Path, default_imports: Option<PathBuf>) -> Option<Self> {
+        let text = read(file).ok()?;
+        let main = Document::parse(text.as_deref().unwrap_or_default()).ok()?;
+        let imports = imports::list(file, &main, default_imports);
         let mut config = Self::default();
-        for registries in std::iter::once(&main).chain(&imports).map(Registries::of) {
+        for registries in
+            std::iter::once(&main).chain(imports.iter().map(|it| &it.document)).map(Registries::of)
+        {
             config.has_inline_settings |= registries.in_the_file;
             if !registries.directories.is_empty() {
                 config.config_path = registries.directories.into_iter().map(Path::to_owned).collect();
             }
         }
-        Some(config)
+        (text.is_some() || !imports.is_empty()).then_some(config)
     }
 }
 
@@ -157,16 +167,6 @@ fn ensure_visible(directory: &Path) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// The files that match a pattern in the last part of a path, sorted by name.
-fn matching(pattern: &Path) -> Option<Vec<PathBuf>> {
-    let name = globset::Glob::new(pattern.file_name()?.to_str()?).ok()?.compile_matcher();
-    let entries = std::fs::read_dir(pattern.parent()?).ok()?.flatten();
-    let mut files: Vec<_> =
-        entries.filter(|entry| name.is_match(entry.file_name())).map(|entry| entry.path()).collect();
-    files.sort_unstable();
-    Some(files)
 }
 
 /// Appends a host's CA files to `authorities`, and gives the host the names of their copies.
@@ -285,6 +285,27 @@ mod tests {
                 let kind = root.path().join(name).symlink_metadata().map(|file| file.is_symlink());
                 assert_eq!(kind.ok(), Some(text.starts_with("-> ")), "{files:?}: {name}");
             }
+        }
+    }
+
+    #[test]
+    fn entry_follows_conf_d_where_containerd_loads_it() {
+        let (one, other) = (config("@/a"), config("@/b"));
+        let closed = format!("imports = []\n{one}");
+        for (version, main, expected) in [
+            ("2.4.4", Some(&one), "b"),
+            ("2.3.9", None, "b"),
+            ("2.4.4", Some(&closed), "a"),
+            ("2.4.3", Some(&one), "a"),
+        ] {
+            let mut files = vec![("etc/containerd/conf.d/registries.toml", other.as_str())];
+            files.extend(main.map(|text| ("config.toml", text.as_str())));
+            let (root, entry) = node(&files);
+            let info = serde_json::json!({ "containerRuntimeVersion": format!("containerd://{version}") });
+            entry.note_node(&serde_json::json!({ "status": { "nodeInfo": info } }), root.path());
+            entry.add().unwrap();
+            let listed = ["a", "b"].into_iter().filter(|name| certs::file(&root.path().join(name)).exists());
+            assert_eq!(listed.collect::<String>(), expected, "{version}: {main:?}");
         }
     }
 

@@ -130,6 +130,27 @@ fn an_import_is_restored_even_after_the_main_file_was_rewritten() {
 }
 
 #[test]
+fn conf_d_is_edited_only_where_containerd_loads_it() {
+    const IMPORT: &str = "etc/containerd/conf.d/registries.toml";
+    for (version, imports, expected) in
+        [("2.4.4", "", "/a"), ("2.4.4", "imports = []\n", "/a:/b"), ("2.4.3", "", "/a:/b")]
+    {
+        let main = format!("{imports}{IMAGES}");
+        let host = node(version, &main);
+        host.write(IMPORT, &table("/a:/b"));
+        host.set_up(NODE, &mut Journal::default());
+        assert_eq!(named(&host, IMPORT), expected, "{version}: {imports}");
+        assert_eq!(host.read(CONFIG).contains("imports"), !imports.is_empty(), "{version}: {imports}");
+        assert_eq!(fs::read_dir(host.at("etc/containerd/conf.d")).unwrap().count(), 1);
+        assert_settled(&host);
+        for stage in [Stage::Draining, Stage::Removed] {
+            host.go_to(stage);
+        }
+        assert_eq!((host.read(CONFIG), host.read(IMPORT)), (main, table("/a:/b")));
+    }
+}
+
+#[test]
 fn flatcars_copy_names_one_directory() {
     const SHIPPED: &str = "usr/share/containerd/config.toml";
     let host = node("2.4.2", "");
