@@ -18,6 +18,9 @@ metadata:
 rules:
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+  # For the Nodes of a gate's pods.
+  - {apiGroups: [node.k8s.io], resources: [runtimeclasses], verbs: [list]}
+  - {apiGroups: [resource.k8s.io], resources: [deviceclasses], verbs: [list]}
   {{- if $isHost }}
   - {apiGroups: [""], resources: [nodes], verbs: [watch, patch]}
   {{- end }}

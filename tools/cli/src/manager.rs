@@ -250,6 +250,11 @@ impl Api {
         Self::Direct { manager: manager.clone(), authorization: format!("Basic {login}"), authority }
     }
 
+    /// False if other hosts could read the requests.
+    pub fn is_protected(&self) -> bool {
+        !matches!(self, Self::Direct { manager, .. } if !manager.is_encrypted && !is_here(&manager.address))
+    }
+
     pub async fn get(&self, path: &str) -> Result<Value> {
         self.ask("GET", path, None).await
     }

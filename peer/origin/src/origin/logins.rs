@@ -9,6 +9,15 @@ use crate::registry::helper::Helpers;
 use crate::registry::{Capability, Object, Target};
 
 impl Origin {
+    /// This process's own login for `registry`, with the file or credential helper that it comes from.
+    ///
+    /// # Errors
+    /// The file cannot be read or is malformed, or its helper has failed.
+    pub async fn configured_login(&self, registry: &str) -> Result<Option<(Login, String)>, CredentialError> {
+        let store = self.fetcher.tokens.store();
+        Ok(store.find(registry).await?.zip(Some(store.source(registry).await)))
+    }
+
     /// The login that a file in the format of `docker login` has for `registry` now. A missing file has none.
     ///
     /// # Errors

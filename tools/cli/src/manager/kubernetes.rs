@@ -93,6 +93,21 @@ impl Proxy {
         }
     }
 
+    /// Reads a Kubernetes object with the caller's own rights.
+    pub async fn get(&self, path: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.ask(Request::get(path)).await?.body)?)
+    }
+
+    /// The namespace of the kubeconfig's context, or of this pod.
+    pub async fn own_namespace(&self) -> Option<String> {
+        let view = ["config", "view", "--minify", "--output=jsonpath={.contexts[0].context.namespace}"];
+        let name = match &self.kubectl {
+            Some(flags) => Command::new("kubectl").args(flags).args(view).output().await.ok()?.stdout,
+            None => std::fs::read(Path::new(SERVICE_ACCOUNT).join("namespace")).ok()?,
+        };
+        namespace(String::from_utf8_lossy(&name).trim()).ok()
+    }
+
     async fn new_token(&self) -> Result<String> {
         let path = &format!("/api/v1/namespaces/{}/serviceaccounts/{PREHEAT_ACCOUNT}/token", self.namespace);
         let wanted =
@@ -195,6 +210,6 @@ async fn ask_as_pod(request: Request<'_>) -> Result<Answer> {
     http::send_over(connecting, "kubernetes", &Request { headers, ..request }).await
 }
 
-fn namespace(text: &str) -> Result<String, &'static str> {
+pub fn namespace(text: &str) -> Result<String, &'static str> {
     d7y_kubernetes::is_node_name(text).then(|| text.to_owned()).ok_or("this is not the name of a namespace")
 }

@@ -8,12 +8,17 @@ use tokio::sync::Semaphore;
 use super::{Key, Target, Tokens};
 use crate::net::Patience;
 use crate::registry::challenge::Challenge;
+use crate::registry::credentials::CredentialStore;
 use crate::registry::grant::{PullAccess, PullToken};
 
 /// Half of the shortest life that the token specification allows.
 const LEAST_LENT_LIFE: Duration = Duration::from_secs(30);
 
 impl Tokens {
+    pub fn store(&self) -> &CredentialStore {
+        &self.store
+    }
+
     /// Gets a token with the challenge that the host sent last, for whichever repository. After a failure the next request fetches
     /// a new challenge, and reports the error if it persists.
     pub async fn log_in_early(&self, target: Target<'_>, patience: &mut Patience) {
