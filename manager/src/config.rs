@@ -48,6 +48,9 @@ pub struct Config {
     /// Startup taints of Kubernetes Nodes. The Helm chart sets these keys.
     pub new_nodes: NewNodesConfig,
     pub warm_up: WarmUpConfig,
+    /// JSON file with up to 32 repositories, tags or tag patterns whose new releases a seed of the default cluster gets. Its format is
+    /// that of the Helm chart's value `follow`. A changed file is loaded without a restart.
+    pub follow_file: Option<PathBuf>,
     pub hub: HubConfig,
     pub hosts: HostsConfig,
     /// Authentication between the cluster's daemons.
@@ -162,7 +165,7 @@ pub struct NewNodesConfig {
     pub timeout: HumanDuration,
     /// Taint each new Node, so that its first pods wait for d7y. They wait for at most 2 minutes if d7y does not come up.
     pub hold: bool,
-    /// Labels of the Nodes that get an agent. Each entry is `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`.
+    /// Labels of the Nodes that get an agent. Each entry is a selector as in `d7y preheat --selector`, and all must match.
     pub selector: Vec<String>,
 }
 
@@ -242,6 +245,7 @@ impl Default for Config {
             pending_pods: PendingPodsConfig::default(),
             new_nodes: NewNodesConfig::default(),
             warm_up: WarmUpConfig::default(),
+            follow_file: None,
             hub: HubConfig::default(),
             hosts: HostsConfig::default(),
             cluster: ClusterConfig::default(),

@@ -62,6 +62,17 @@ impl Kubernetes {
         reviewed.unwrap_or(Err(ReviewError::Timeout))
     }
 
+    /// Records a warning on the pod, or else on the manager's Deployment. A failure is only logged.
+    pub async fn warn(&self, pod: Option<&Value>, reason: &str, message: &str) {
+        let namespace = self.user.split(':').nth(2);
+        let own = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "namespace": namespace, "name": "d7y-manager" });
+        if let Err(error) =
+            self.client.record_event(pod.unwrap_or(&own), "", ("Warning", reason), message).await
+        {
+            tracing::warn!("failed to record a Kubernetes Event: {error}");
+        }
+    }
+
     pub async fn node_names(&self) -> Result<HashSet<String>, d7y_kubernetes::Error> {
         let nodes = self.client.list_metadata("/api/v1/nodes", "").await?;
         Ok(nodes.iter().filter_map(|node| node["metadata"]["name"].as_str()).map(str::to_owned).collect())

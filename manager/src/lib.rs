@@ -155,6 +155,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         origin,
         config: config.clone(),
         metrics,
+        failures: preheat::Failures::default(),
         health: health.clone(),
         logins: auth::Logins::new(),
         searcher: searcher::Searcher::default(),

@@ -43,6 +43,7 @@ pub(crate) struct Manager {
     /// As at the start.
     pub config: Config,
     pub metrics: Metrics,
+    pub failures: crate::preheat::Failures,
     pub health: Health,
     pub logins: Logins,
     pub spans: Spans,

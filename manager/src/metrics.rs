@@ -42,10 +42,24 @@ impl Labels for ByStatus {
     }
 }
 
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct ByPeer {
+    pub peer: String,
+}
+
+impl Labels for ByPeer {
+    const ARE_ALL: bool = false;
+
+    fn sets() -> Vec<Self> {
+        vec![Self { peer: "node-1".to_owned() }]
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Metrics {
     pub members: Family<ByKind, Gauge>,
     pub jobs: Family<ByState, Gauge>,
+    pub preheat_failures: Family<ByPeer, Gauge>,
     pub offline_peers: Gauge,
     pub discoveries: Counter,
     pub answers: Family<ByStatus, Counter>,
@@ -59,6 +73,9 @@ impl Metrics {
         let metrics = Self::default();
         registry.register_family("members", "Connected schedulers and seeds", &metrics.members);
         registry.register_family("jobs", "Jobs by state", &metrics.jobs);
+        let help = "Unix time of the last failed preheat on each peer. The name is empty if no peer caused the failure";
+        registry.register_family("preheat_failure_timestamp_seconds", help, &metrics.preheat_failures);
+        metrics.preheat_failures.get_or_create(&ByPeer::default()).set(0);
         registry.register(
             "offline_peers",
             "Known nodes and seeds that are connected to no scheduler",

@@ -34,21 +34,29 @@ impl Database {
         Ok(Entity::find().order_by_asc(Column::Id).all(&self.connection).await?)
     }
 
+    pub async fn schedules_with_cron(&self, cron: &str) -> Result<Vec<Model>, DbError> {
+        Ok(Entity::find()
+            .filter(Column::Cron.eq(cron))
+            .order_by_asc(Column::Id)
+            .all(&self.connection)
+            .await?)
+    }
+
     pub async fn due_schedules(&self, now: Timestamp) -> Result<Vec<Model>, DbError> {
         let rows = Entity::find().filter(Column::Paused.eq(false)).filter(Column::NextAt.lte(now.0));
         Ok(rows.order_by_asc(Column::Id).all(&self.connection).await?)
     }
 
     /// Saves the next time, the arguments, the last job and the note of `after`, unless another manager has already advanced the schedule from `due`.
-    pub async fn advance_schedule(&self, due: Timestamp, after: &Model) -> Result<(), DbError> {
+    /// Returns true if it has saved them.
+    pub async fn advance_schedule(&self, due: Timestamp, after: &Model) -> Result<bool, DbError> {
         let update = Entity::update_many()
             .col_expr(Column::NextAt, Expr::value(after.next_at))
             .col_expr(Column::Args, Expr::value(after.args.as_str()))
             .col_expr(Column::LastJobId, Expr::value(after.last_job_id))
             .col_expr(Column::Note, Expr::value(after.note.as_str()));
         let update = update.filter(Column::Id.eq(after.id)).filter(Column::NextAt.eq(due.0));
-        update.exec(&self.connection).await?;
-        Ok(())
+        Ok(update.exec(&self.connection).await?.rows_affected > 0)
     }
 
     /// None when there is no such schedule.

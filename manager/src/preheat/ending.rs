@@ -9,7 +9,7 @@ use d7y_manager_db::{DbError, JobState, Kind};
 use d7y_proto::scheduler::EndPreheatRequest;
 
 use super::driver::Site;
-use super::order::{CANCELLED, OUT_OF_TIME, Terms};
+use super::order::{CANCELLED, OUT_OF_TIME, Terms, is_removal};
 use super::place::order_name;
 use crate::manager::Manager;
 
@@ -23,6 +23,9 @@ impl Site {
             if let Some(job) = db.job(*job).await? {
                 trace(&self.manager, &job);
                 self.tell_end(&job).await;
+                if job.state == JobState::Failure && !is_removal(&job) {
+                    self.manager.report_failure(&job).await;
+                }
             }
         }
         Ok(())

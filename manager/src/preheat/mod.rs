@@ -1,9 +1,9 @@
 //! Jobs that put images and files on the disks of peers, or remove them.
 //!
 //! A job is a row. `request` has its arguments, and `order` makes the row, also for `schedules`, which may follow `tags`, for nodes that
-//! `warm_up`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
+//! `warm_up`, for the repositories to `follow`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
 //! The driver shows the `fleet` and its `nodes` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
-//! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs.
+//! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs, and `failures` reports the failed ones.
 //! `grants` makes the registry requests of peers that get no token, and `node_logins` has a node make those of the manager.
 //! Every step can be repeated by any manager, because all state is in the database or at the schedulers.
 
@@ -12,7 +12,9 @@ mod carry_on;
 mod content;
 mod driver;
 mod ending;
+mod failures;
 mod fleet;
+pub(crate) mod follow;
 mod grants;
 mod holdings;
 mod node_logins;
@@ -31,6 +33,7 @@ mod warm_up;
 
 pub(crate) use carry_on::CarryOn;
 pub(crate) use content::{JobContent, Variant};
+pub(crate) use failures::Failures;
 pub(crate) use grants::Registries;
 pub(crate) use holdings::{Holdings, announced};
 pub(crate) use order::{

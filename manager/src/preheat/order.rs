@@ -8,6 +8,7 @@ use d7y_manager_db::entity::{cluster, job, peer};
 use d7y_manager_db::{DbError, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_types::Content;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::content::Resolution;
 use super::request::{PreheatArgs, RequestPart};
@@ -52,6 +53,9 @@ pub(crate) struct Terms {
     /// Recorded when the job ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<Missed>,
+    /// A reference to the Kubernetes pod that has caused the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_pod: Option<Value>,
 }
 
 /// A peer in a job's scope on which the job never began.
@@ -96,6 +100,7 @@ pub(crate) struct Wish {
     pub is_removal: bool,
     /// False for pushes, schedules and pods. Their content would fill the caches, so that a preheat before a rollout no longer fits.
     pub is_kept: bool,
+    pub waiting_pod: Option<Value>,
 }
 
 /// The reason why a wish makes no job, in one sentence.
@@ -180,6 +185,7 @@ impl Manager {
             request,
             resolution,
             keep_seconds,
+            waiting_pod: wish.waiting_pod,
             ..Terms::default()
         };
         Ok(NewJob {

@@ -12,7 +12,7 @@ use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState, Kind, Timestamp};
 use d7y_types::{Content, Sha256Digest};
 use lru::LruCache;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::order::{Unwished, Wish};
 use super::pod_models::{self, PodModel};
@@ -64,6 +64,7 @@ pub(crate) struct PendingPods {
 
 /// The part of a pod that its jobs need. The whole of a parsed pod can take a hundred megabytes.
 struct WaitingPod {
+    uid: String,
     namespace: String,
     name: String,
     created: Timestamp,
@@ -172,20 +173,20 @@ impl PendingPods {
         let models =
             pod_models::volumes(pod).filter_map(|volume| PodModel::of(volume, hub)).take(MAX_IMAGES_OF_A_POD);
         let wanted = images(pod).into_iter().map(Wanted::Image).chain(models.map(Wanted::Model)).collect();
-        self.start_or_keep(uid, WaitingPod { namespace, name, created, wanted }).await
+        self.start_or_keep(WaitingPod { uid, namespace, name, created, wanted }).await
     }
 
     pub async fn retry_skipped(&mut self) {
-        for (uid, pod) in std::mem::replace(&mut self.skipped, LruCache::new(SKIPPED_PODS)) {
+        for (_, pod) in std::mem::replace(&mut self.skipped, LruCache::new(SKIPPED_PODS)) {
             // The first attempt has reported the reason.
-            let _ = self.start_or_keep(uid, pod).await;
+            let _ = self.start_or_keep(pod).await;
         }
     }
 
-    async fn start_or_keep(&mut self, uid: String, pod: WaitingPod) -> Result<(), Skipped> {
+    async fn start_or_keep(&mut self, pod: WaitingPod) -> Result<(), Skipped> {
         let started = self.start_jobs(&pod).await;
         if started.is_err() {
-            self.skipped.put(uid, pod);
+            self.skipped.put(pod.uid.clone(), pod);
         }
         started
     }
@@ -215,7 +216,7 @@ impl PendingPods {
         pod: &WaitingPod,
         wanted: Wanted,
     ) -> Result<Timestamp, Skipped> {
-        let WaitingPod { namespace, name, .. } = pod;
+        let WaitingPod { uid, namespace, name, .. } = pod;
         self.check_rate(namespace, &wanted)?;
         let earlier = self.app.db.jobs_caused_by(&[cause.to_owned()]).await?.pop();
         if let Some(job) = &earlier
@@ -246,6 +247,9 @@ impl PendingPods {
             clusters: vec![cluster],
             resolved,
             is_kept: false,
+            waiting_pod: Some(
+                json!({ "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid }),
+            ),
             ..Wish::new(args, format!("pod {namespace}/{name}"), TIMEOUT)
         };
         let new = self.app.plan(NOBODY, &reach, wish).await?;

@@ -10,6 +10,7 @@ use d7y_manager_db::{DbError, JobState, NewJob, Timestamp};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::json;
 
+use super::follow;
 use super::order::{Keyring, Unwished, Wish};
 use super::request::PreheatArgs;
 use super::tags::{self, Followed, ScheduleArgs};
@@ -22,7 +23,7 @@ use crate::manager::Manager;
 /// The beginning of the causes of these jobs.
 pub(super) const CAUSE: &str = "schedule ";
 /// The most by which a job is late.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Between two looks for times that a wrong clock has set; also the most by which two right ones differ.
 const RECALL_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const MAX_CRON_BYTES: usize = 128;
@@ -60,6 +61,7 @@ impl Manager {
         tokio::join!(
             every(LOOK_EVERY, || self.run_schedules(self.clock.wall())),
             every(RECALL_EVERY, || self.recall_schedules(self.clock.wall())),
+            self.keep_following(),
         );
     }
 
@@ -84,8 +86,9 @@ impl Manager {
         let follows_tags = |row: &schedule::Model| {
             serde_json::from_str(&row.args).is_ok_and(|it: ScheduleArgs| Followed::of(&it.args.url).is_some())
         };
-        let (following, plain): (Vec<_>, _) =
-            self.db.due_schedules(now).await?.into_iter().partition(follows_tags);
+        let mut due = self.db.due_schedules(now).await?;
+        due.retain(|row| row.cron != follow::CRON);
+        let (following, plain): (Vec<_>, _) = due.into_iter().partition(follows_tags);
         for row in plain {
             self.run_and_advance(row, now).await?;
         }
@@ -107,11 +110,11 @@ impl Manager {
         };
         let (due, next_at) = (row.next_at, next_time(&row.cron, now).map_or(i64::MAX, |next| next.0));
         let after = schedule::Model { next_at, last_job_id, note, ..row };
-        self.db.advance_schedule(Timestamp(due), &after).await
+        self.db.advance_schedule(Timestamp(due), &after).await.map(drop)
     }
 
     async fn run_schedule(&self, row: &mut schedule::Model) -> Result<Run, Unwished> {
-        let ScheduleArgs { args, mut known_tags } =
+        let ScheduleArgs { args, mut known_tags, newest } =
             serde_json::from_str(&row.args).map_err(|_| malformed())?;
         let Some(followed) = Followed::of(&args.url) else {
             return self.job_for(format!("{CAUSE}{} {}", row.id, row.next_at), row, args).await;
@@ -132,7 +135,7 @@ impl Manager {
         if known_tags.len() > tags::MAX_TAGS {
             known_tags = &known_tags & &listed.iter().map(|tag| tags::hash(tag)).collect();
         }
-        row.args = json!(ScheduleArgs { args, known_tags }).to_string();
+        row.args = json!(ScheduleArgs { args, known_tags, newest }).to_string();
         Ok(run)
     }
 

@@ -5,12 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use d7y_manager_db::ANY_JOB;
+use chrono::DateTime;
+use d7y_manager_db::{ANY_JOB, Timestamp};
 use d7y_origin::image::{ImageName, Version};
-use d7y_origin::{Origin, PassedOn, PassthroughRequest};
+use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
 use d7y_types::Sha256Digest;
-use http::{StatusCode, header};
+use http::{HeaderMap, HeaderValue, header};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::order::{Keyring, Unwished};
 use super::request::PreheatArgs;
@@ -28,7 +30,12 @@ const PAGE_TAGS: usize = 1000;
 /// A shorter page counts for this many tags, which ends a list of endless empty pages.
 const MIN_PAGE_TAGS: usize = 100;
 /// For all pages. Schedules that become due meanwhile wait.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(45);
+pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(45);
+/// The pause after a 429 that names no time.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(300);
+/// A registry may give another digest to a client that lacks one of these.
+const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
 
 /// The arguments in a schedule's row.
 #[derive(Default, Serialize, Deserialize)]
@@ -38,6 +45,27 @@ pub(crate) struct ScheduleArgs {
     /// The [`hash`] of each matching tag that needs no job.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_tags: BTreeSet<String>,
+    /// Only for `follow`: the image of the last job.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub newest: String,
+}
+
+/// Spaces the requests to one registry, and notes its 429.
+#[derive(Default)]
+pub(super) struct Pace {
+    gap: Duration,
+    next: Option<Instant>,
+    limited_for: Option<Duration>,
+}
+
+impl Pace {
+    pub fn new(gap: Duration) -> Self {
+        Self { gap, ..Self::default() }
+    }
+
+    pub fn limited_for(&self) -> Option<Duration> {
+        self.limited_for
+    }
 }
 
 /// A repository, and a pattern for its tags.
@@ -76,41 +104,57 @@ impl Manager {
         followed: &Followed,
         keyring: Keyring,
     ) -> Result<Vec<String>, Unwished> {
-        let listed = tokio::time::timeout(LISTING_TIMEOUT, self.list_tags(followed, keyring)).await;
+        let listed =
+            tokio::time::timeout(LISTING_TIMEOUT, self.list_tags(followed, keyring, &mut Pace::default()))
+                .await;
         listed.unwrap_or_else(|_| Err(format!("no answer within {LISTING_TIMEOUT:?}"))).map_err(|why| {
             let ImageName { registry, repository, .. } = &followed.name;
             Unwished::Conflict(format!("failed to list the tags of {registry}/{repository}: {why}"))
         })
     }
 
-    async fn list_tags(&self, followed: &Followed, keyring: Keyring) -> Result<Vec<String>, String> {
+    /// Docker Hub does not count this request as a pull.
+    pub(super) async fn digest_of_tag(
+        &self,
+        name: &ImageName,
+        pace: &mut Pace,
+    ) -> Result<Sha256Digest, String> {
+        let (path, accept) =
+            (format!("manifests/{}", name.version), vec![HeaderValue::from_static(MANIFEST_TYPES)]);
+        let request = PassthroughRequest { path, query: None, accept, head: true };
+        let mut origins = self.origins_for_tags(name, Keyring::All).await?;
+        let answer = accepted_page(&mut origins, name, &request, pace).await?;
+        let digest =
+            answer.headers.get("docker-content-digest").and_then(|it| it.to_str().ok()?.parse().ok());
+        digest.ok_or_else(|| "the registry does not send a tag's digest; follow a pattern instead".to_owned())
+    }
+
+    async fn origins_for_tags(&self, name: &ImageName, keyring: Keyring) -> Result<Vec<Origin>, String> {
+        let cluster = self.db.default_cluster(self.clock.wall()).await.map_err(|error| chain(&error))?;
+        let started_by = (keyring == Keyring::All).then_some(cluster.id);
+        self.origins_for(Reader { job: ANY_JOB, keyring, started_by }, name)
+            .await
+            .map_err(|error| error.sentence())
+    }
+
+    pub(super) async fn list_tags(
+        &self,
+        followed: &Followed,
+        keyring: Keyring,
+        pace: &mut Pace,
+    ) -> Result<Vec<String>, String> {
         #[derive(Deserialize)]
         struct Page {
             tags: Option<Vec<String>>,
         }
         let name = &followed.name;
-        let cluster = self.db.default_cluster(self.clock.wall()).await.map_err(|error| chain(&error))?;
-        let started_by = (keyring == Keyring::All).then_some(cluster.id);
-        let origins = self.origins_for(Reader { job: ANY_JOB, keyring, started_by }, name).await;
-        let mut origins = origins.map_err(|error| error.sentence())?;
+        let mut origins = self.origins_for_tags(name, keyring).await?;
         let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
         let mut listed = 0;
         while listed < MAX_LISTED {
             let request =
                 PassthroughRequest { path: "tags/list".into(), query, accept: Vec::new(), head: false };
-            let answer = accepted_page(&mut origins, name, &request).await?;
-            match answer.status {
-                StatusCode::OK => {}
-                status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-                    return Err(format!("the registry wants a login ({status}); {LOGIN_ADVICE}"));
-                }
-                status @ StatusCode::NOT_FOUND => {
-                    return Err(format!(
-                        "the repository does not exist or has no image yet: the registry answered {status}"
-                    ));
-                }
-                status => return Err(format!("the registry answered {status}")),
-            }
+            let answer = accepted_page(&mut origins, name, &request, pace).await?;
             let page: Page =
                 serde_json::from_slice(&answer.body).map_err(|_| "the answer is no list of tags")?;
             let tags = page.tags.unwrap_or_default();
@@ -128,24 +172,51 @@ impl Manager {
     }
 }
 
-/// The first response that is no refusal, or else the first refusal. The origins that were refused before it are removed.
+/// The first response that is no refusal, if it is a success. The origins that were refused before it are removed.
 async fn accepted_page(
     origins: &mut Vec<Origin>,
     name: &ImageName,
     request: &PassthroughRequest,
+    pace: &mut Pace,
 ) -> Result<PassedOn, String> {
     let mut refusal = None;
     while !origins.is_empty() {
+        if let Some(next) = pace.next.filter(|_| !pace.gap.is_zero()) {
+            tokio::time::sleep_until(next).await;
+        }
+        pace.next = Some(Instant::now() + pace.gap);
         let origin = origins[0].clone().hurried();
         let answer = origin.pass_on(&name.registry, &name.repository, request).await;
-        let answer = answer.map_err(|error| chain(&error.classified()))?;
-        if !matches!(answer.status.as_u16(), 401 | 403 | 404) {
-            return Ok(answer);
+        if let Err(OriginError::RateLimited { retry_after, .. }) = &answer {
+            pace.limited_for = Some(retry_after.unwrap_or(DEFAULT_PAUSE));
         }
-        refusal.get_or_insert(answer);
+        let answer = answer.map_err(|error| chain(&error.classified()))?;
+        let status = answer.status;
+        let why = match status.as_u16() {
+            200 => return Ok(answer),
+            401 | 403 => format!("the registry wants a login ({status}); {LOGIN_ADVICE}"),
+            404 => {
+                format!("the repository does not exist or has no image yet: the registry answered {status}")
+            }
+            code => {
+                pace.limited_for =
+                    (code == 429).then(|| retry_after(&answer.headers).unwrap_or(DEFAULT_PAUSE));
+                return Err(format!("the registry answered {status}"));
+            }
+        };
+        refusal.get_or_insert(why);
         origins.remove(0);
     }
-    Ok(refusal.expect("there is at least one origin"))
+    Err(refusal.expect("there is at least one origin"))
+}
+
+/// The header has seconds or a date.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+    let until_date = || {
+        u64::try_from(DateTime::parse_from_rfc2822(text).ok()?.timestamp() - Timestamp::now().0 / 1000).ok()
+    };
+    text.parse().ok().or_else(until_date).map(Duration::from_secs)
 }
 
 /// Whether the tag names a signature or an attestation (`sha256-`), or a layer's published index (`d7y-HEX`), and so no image.

@@ -35,7 +35,7 @@ const WAVE_EVERY: Duration = Duration::from_secs(5);
 /// Between two warm-ups of a node.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// Of a wave's jobs: so long a node that has died keeps them pending.
-const TIMEOUT: Duration = Duration::from_secs(1800);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Pending jobs of waves, of one cluster and of all: half of the jobs that a manager drives are left to people.
 const MAX_JOBS_OF_A_CLUSTER: usize = 64;
 const MAX_JOBS: usize = 128;

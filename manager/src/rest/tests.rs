@@ -2,6 +2,7 @@ mod applications;
 mod bundle;
 mod clusters;
 mod contract;
+mod follow;
 mod jobs;
 mod joining;
 mod offline;
@@ -69,6 +70,7 @@ impl Api {
             origin: Origin::new(OriginConfig::default()).unwrap(),
             config,
             metrics: Metrics::default(),
+            failures: crate::preheat::Failures::default(),
             health: Health::new(),
             logins: crate::auth::Logins::new(),
             spans: Spans::default(),

@@ -3,6 +3,7 @@
 //! Objects are plain JSON values. Each request uses its own HTTP/1.1 connection.
 
 mod error;
+mod event;
 pub mod marks;
 mod quantity;
 mod watch;

@@ -1,4 +1,4 @@
-//! Keeps comparing each cluster's warm-up list with what its nodes have, and starts jobs for the nodes that lack an image.
+//! Keeps comparing each cluster's warm-up list and followed releases with what its nodes have, and starts jobs for the nodes that lack an image.
 //!
 //! The jobs for one cluster, image and platform form a *series*. Its newest manifest names the layers to look for, so a comparison
 //! costs the registry nothing. Each job's cause names the job before it, so replicas that decide alike create only one.
@@ -37,6 +37,8 @@ struct Series<'a> {
     platform: &'a str,
     /// The beginning of the causes of its jobs.
     name: String,
+    /// False for a followed image, which is ordinary cache.
+    is_kept: bool,
 }
 
 impl Manager {
@@ -72,16 +74,24 @@ impl Manager {
         before: &Lacking,
     ) -> Result<Lacking, Unwished> {
         let mut lacking = Lacking::new();
-        for image in &row.warm_up_images() {
-            for (platform, nodes) in nodes_by_platform(cluster) {
+        let mut images: Vec<_> = row.warm_up_images().into_iter().map(|image| (image, None)).collect();
+        if row.is_default {
+            match self.followed_pools(row.id).await {
+                Ok(pools) => images.extend(pools.into_iter().map(|(image, pool)| (image, Some(pool)))),
+                Err(error) => tracing::warn!("cannot keep followed images on their nodes: {error}"),
+            }
+        }
+        for (image, pool) in &images {
+            for (platform, mut nodes) in nodes_by_platform(cluster) {
+                nodes.retain(|node| pool.as_ref().is_none_or(|pool| pool.contains(&node.name)));
                 let hash = Sha256Digest::of_fields([image.clone(), platform.to_owned()]).to_hex();
-                let series =
-                    Series { cluster: row.id, image, platform, name: format!("{CAUSE}{} {hash} ", row.id) };
+                let name = format!("{CAUSE}{} {hash} ", row.id);
+                let series = Series { cluster: row.id, image, platform, name, is_kept: pool.is_none() };
                 let now = self.lacking(&series, cluster, nodes).await?;
                 // A node that has just connected to a scheduler may not have announced its tasks yet.
                 let still = before.get(&series.name).into_iter().flat_map(|before| before.intersection(&now));
                 self.refill(&series, still.collect()).await?;
-                lacking.insert(series.name, now);
+                lacking.entry(series.name).or_default().extend(now);
             }
         }
         Ok(lacking)
@@ -121,7 +131,12 @@ impl Manager {
         let args = PreheatArgs { url, platform, scope: "all_peers".to_owned(), ..PreheatArgs::default() };
         let bio = format!("warm-up list for {} node(s)", nodes.len());
         let chosen = nodes.into_iter().map(|node| (series.cluster, node.clone())).collect();
-        let wish = Wish { clusters: vec![series.cluster], chosen, ..Wish::new(args, bio, TIMEOUT) };
+        let wish = Wish {
+            clusters: vec![series.cluster],
+            chosen,
+            is_kept: series.is_kept,
+            ..Wish::new(args, bio, TIMEOUT)
+        };
         let cause = format!("{}{}", series.name, jobs.first().map_or(0, |job| job.id));
         self.begin_once(cause, self.plan(NOBODY, &Reach::Whole, wish).await?).await?;
         Ok(())
