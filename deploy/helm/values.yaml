@@ -39,9 +39,16 @@ uninstall: false
 # Otherwise those pods do not start.
 origin: {}
 
-# Names of kubernetes.io/dockerconfigjson Secrets in the release's namespace, for the warm-up list, waiting pods, schedules and other preheats.
+# Names of kubernetes.io/dockerconfigjson Secrets in the release's namespace, for the warm-up list, `follow`, waiting pods, schedules and other preheats.
 # Only the manager mounts them. The author of any pod can have a seed cache what they can read. See docs/how-to/registries.md.
 pullSecrets: []
+
+# Up to 32 repositories, tag patterns or tags. The manager polls them, and a seed gets each new release (docs/reference/preheat.md).
+# With a nodeSelector, those nodes get the newest release too: [{image: "registry.example/trainer:v*", nodeSelector: {pool: gpu}}]
+follow: []
+
+# Labels for the chart's objects and pods. They are in no selector.
+commonLabels: {}
 
 # PEM certificates of the registries' CAs, which the manager and the seeds trust besides the public ones: `--set-file registryCA=ca.pem`.
 # Pods need none, because nodes use containerd's settings and supply the seeds. Preheats need it.
@@ -63,6 +70,16 @@ manager:
     key: url
   # A kubernetes.io/tls Secret for the console and the REST API. If empty, the cluster's own authority signs the certificate.
   tlsSecret: ""
+  # Other types than ClusterIP also expose port 65003, which hosts use to join.
+  service: {type: ClusterIP, annotations: {}}
+  # Serves the console and the REST API at https://HOST/. Some controllers need more settings (docs/reference/chart.md).
+  ingress:
+    enabled: false
+    className: ""
+    host: ""
+    # If empty, the controller uses its default certificate.
+    tlsSecret: ""
+    annotations: {}
   volumeSize: 2Gi
   pendingPods:
     # A seed fetches the images and public models of pods that wait for a node. The manager may then read the pods of all namespaces.
@@ -76,6 +93,7 @@ manager:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  serviceAccount: {annotations: {}}
   podAnnotations: {}
   podLabels: {}
   priorityClassName: ""
@@ -94,6 +112,7 @@ scheduler:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  serviceAccount: {annotations: {}}
   podAnnotations: {}
   podLabels: {}
   priorityClassName: ""
@@ -120,6 +139,7 @@ seed:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  serviceAccount: {annotations: {}}
   podAnnotations: {}
   podLabels: {}
   priorityClassName: ""
@@ -155,11 +175,14 @@ node:
   # For the agent. In host mode, the peer and the snapshotter run outside of pods.
   resources:
     requests: {cpu: 10m, memory: 64Mi}
+  serviceAccount: {annotations: {}}
   podAnnotations: {}
   podLabels: {}
   priorityClassName: system-node-critical
   # In host mode, a node that stops matching keeps d7y until you uninstall it there (docs/how-to/production.md).
   nodeSelector: {}
+  # The same applies here. Virtual nodes stay excluded.
+  affinity: {}
   tolerations:
     - operator: Exists
 
@@ -200,6 +223,8 @@ monitoring:
   # These two need the Prometheus Operator.
   serviceMonitor: false
   alertRules: false
+  # The ServiceMonitor's scrape interval, such as 30s. The alerts need at most 2m. Default: that of Prometheus.
+  interval: ""
   # A ConfigMap with the label grafana_dashboard, which Grafana's sidecar loads.
   dashboard: false
   # Labels by which Prometheus selects the ServiceMonitor and the PrometheusRule.

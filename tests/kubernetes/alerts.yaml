@@ -171,3 +171,57 @@ tests:
     promql_expr_test:
       - expr: 'count by (instance, node, kind) (ALERTS{alertname="D7yMemberMissing", alertstate="firing"})'
         eval_time: 12m
+  - name: only a peer that stays down is dead, and the alert names its node
+    interval: 1m
+    input_series:
+      - { series: 'up{instance="192.0.2.1:4002", node="n1"}', values: 1 0x20 1 }
+      - { series: 'd7y_peer_uptime_seconds{instance="192.0.2.1:4002", node="n1"}', values: 60 stale }
+      - { series: 'up{instance="deleted"}', values: 1 0 0 stale }
+      - { series: 'd7y_peer_uptime_seconds{instance="deleted"}', values: 60 stale }
+      - { series: 'up{instance="no peer"}', values: 0x22 }
+    promql_expr_test:
+      - expr: 'count by (instance, node, kind) (ALERTS{alertname="D7yPeerDown", alertstate="firing"})'
+        eval_time: 5m
+      - expr: 'count by (instance, node, kind) (ALERTS{alertname="D7yPeerDown", alertstate="firing"})'
+        eval_time: 22m
+    alert_rule_test:
+      - alertname: D7yPeerDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { instance: "192.0.2.1:4002", node: n1, severity: critical }
+            exp_annotations:
+              summary: The peer on n1 does not answer. Check that node, and run d7y doctor there.
+  - name: only a volume that keeps failing is reported
+    interval: 1m
+    input_series:
+      - { series: 'd7y_snapshotter_volume_failures_total{instance="192.0.2.1:4004", node="n1", reason="Denied"}', values: 0+1x12 12x10 }
+      - { series: 'd7y_snapshotter_volume_failures_total{instance="once", reason="Denied"}', values: 0 1x22 }
+    promql_expr_test:
+      - expr: 'count by (instance, node, kind) (ALERTS{alertname="D7yVolumesFail", alertstate="firing"})'
+        eval_time: 10m
+      - expr: 'count by (instance, node, kind) (ALERTS{alertname="D7yVolumesFail", alertstate="firing"})'
+        eval_time: 19m
+    alert_rule_test:
+      - alertname: D7yVolumesFail
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { instance: "192.0.2.1:4004", node: n1, reason: Denied, severity: warning }
+            exp_annotations:
+              summary: Model volumes on n1 fail with Denied. The pods' Events have the fix.
+  - name: a failed preheat names the peer, and not the manager's node
+    interval: 1m
+    input_series:
+      - { series: 'd7y_manager_preheat_failure_timestamp_seconds{node="system"}', values: 0x20 }
+      - { series: 'd7y_manager_preheat_failure_timestamp_seconds{node="system", peer="n1"}', values: _x2 120x18 }
+    promql_expr_test:
+      - expr: 'count by (peer) (ALERTS{alertname="D7yPreheatFailed", alertstate="firing"})'
+        eval_time: 1m
+      - expr: 'count by (peer) (ALERTS{alertname="D7yPreheatFailed", alertstate="firing"})'
+        eval_time: 17m
+    alert_rule_test:
+      - alertname: D7yPreheatFailed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { peer: n1, severity: warning }
+            exp_annotations:
+              summary: A preheat failed on n1. d7y job ls shows why.

@@ -46,4 +46,5 @@ served_once app
 step "The job of a private image says that it lacks a login"
 waiting private private/app 1
 await has '^registry.test/private/app:1 FAILURE .*lacks a login' job_states
+await has 'D7yPreheatFailed.*registry.test/private/app:1.*pullSecrets' kubectl describe pods -l app=private
 step "Done"

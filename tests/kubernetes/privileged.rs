@@ -109,6 +109,11 @@ mod nightly {
     }
 
     #[test]
+    fn followed_releases_reach_the_seed_and_failures_leave_events() {
+        run("follow.sh", &[]);
+    }
+
+    #[test]
     fn examples_of_endpoints_and_preheat_hook() {
         run("examples.sh", &[("NODES", "n1")]);
     }

@@ -7,7 +7,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const EVERYTHING: &str = "networkPolicy.enabled=true,networkPolicy.nodeCIDRs={10.0.0.0/16},monitoring.serviceMonitor=true,\
     monitoring.alertRules=true,monitoring.dashboard=true,monitoring.labels.release=prometheus,manager.replicas=2,\
     manager.database.existingSecret=database,manager.tlsSecret=tls,warmUp.images={registry.example/app:1},\
-    node.endpoints.hub=true,image.pullSecrets={pull},existingSecret=own";
+    node.endpoints.hub=true,image.pullSecrets={pull},existingSecret=own,follow={registry.example/app},\
+    commonLabels.release=own,manager.ingress.enabled=true,manager.ingress.host=d7y.example";
 
 const GOSSIP: &str = "gossip.enabled=true,gossip.layerTrust=members";
 
@@ -194,11 +195,47 @@ fn rendered_jobs_survive_no_hooks_and_are_renamed_when_they_change() {
 }
 
 #[test]
+fn usual_values_reach_their_objects() {
+    let Some(program) = crate::tool("helm") else { return };
+    let terms = "node.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+    let affinity = format!(
+        "{terms}[0].matchExpressions[0].key=a,{terms}[0].matchExpressions[0].operator=Exists,\
+         {terms}[1].matchExpressions[0].key=b,{terms}[1].matchExpressions[0].operator=DoesNotExist"
+    );
+    let ingress = "manager.ingress.enabled=true,manager.ingress.host=d7y.example";
+    let plaintext = format!("{ingress},manager.config.rest.plaintext=true");
+    // `--reuse-values` leaves out the defaults of newer keys.
+    let absent = "follow=null,commonLabels=null,manager.service=null,manager.ingress=null,node.affinity=null,\
+        node.serviceAccount=null,monitoring.interval=null,monitoring.serviceMonitor=true";
+    for (values, kind, text, count) in [
+        (affinity.as_str(), "DaemonSet", "values: [fargate]", 2),
+        (affinity.as_str(), "ConfigMap", "kubernetes.io/os,a||kubernetes.io/os,!b", 1),
+        ("commonLabels.team=a", "DaemonSet", "team: a", 2),
+        ("commonLabels.team=a", "Deployment", "team: a", 2),
+        (r"commonLabels.app\.kubernetes\.io/name=other", "Deployment", "name: other", 0),
+        ("seed.serviceAccount.annotations.role=a", "ServiceAccount", r#""role":"a""#, 1),
+        ("manager.service.type=NodePort", "Service", "type: NodePort", 1),
+        ("monitoring.serviceMonitor=true,monitoring.interval=15s", "ServiceMonitor", "interval: 15s", 2),
+        (ingress, "Ingress", r#"backend-protocol":"HTTPS""#, 2),
+        (plaintext.as_str(), "Service", "appProtocol: http}", 1),
+        (absent, "ConfigMap", r#"follow.json: "[]""#, 1),
+        ("", "DaemonSet", "[::]:4004", 1),
+        ("node.snapshotter.metrics.listen=0.0.0.0:4104", "DaemonSet", "containerPort: 4104", 1),
+        ("node.snapshotter.metrics.listen=127.0.0.1:4004", "Service", "4004", 0),
+        ("mode=mirror", "Service", "4004", 0),
+    ] {
+        let rendered = helm(&program, "template d7y", values).unwrap();
+        assert_eq!(objects(&rendered, kind).concat().matches(text).count(), count, "{values}: {text}");
+    }
+}
+
+#[test]
 fn the_warm_up_list_reaches_the_manager_without_replacing_its_pod() {
     let Some(program) = crate::tool("helm") else { return };
-    let [none, two] = ["", "warmUp.images={nginx,[::1]:5000/team/a__b:1.2}"]
+    let [none, two] = ["", "warmUp.images={nginx,[::1]:5000/team/a__b:1.2},follow={app:v*}"]
         .map(|values| helm(&program, "template d7y", values).unwrap());
     assert!(two.contains(r#"warm-up.txt: "nginx\n[::1]:5000/team/a__b:1.2""#), "{two}");
+    assert!(two.contains(r#"follow.json: "[\"app:v*\"]""#), "{two}");
     assert_eq!(objects(&none, "Deployment"), objects(&two, "Deployment"));
 }
 
@@ -300,6 +337,10 @@ fn bad_values_fail_with_their_key() {
         ("gossip.enabled=true", "gossip.layerTrust"),
         ("gossip.enabled=true,gossip.layerTrust=listed,warmUp.images={a:1}", "warmUp.images"),
         ("gossip.enabled=true,gossip.layerTrust=listed,seed.replicas=2", "seed.replicas"),
+        ("gossip.enabled=true,gossip.layerTrust=listed,follow={a}", "follow"),
+        ("follow={registry.example/*:1}", "/follow/0"),
+        ("follow[0].name=a", "/follow/0"),
+        ("manager.ingress.enabled=true", "manager.ingress.host"),
         ("seeds.replicas=2", "'seeds'"),
         ("seed.replicas=0", "/seed/replicas"),
         ("scheduler.replicas=9", "/scheduler/replicas"),

@@ -3,7 +3,8 @@
 {{- define "d7y.config.manager" -}}
 {{- $manager := .Values.manager }}
 {{- $own := dict "secrets" (dict "keyFile" "/etc/d7y/secrets.key") "origin" (deepCopy .Values.origin) }}
-{{- $_ := set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
+{{- $_ := set $own "followFile" "/etc/d7y/follow.json" }}
+{{- $_ = set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
 {{- range $name, $port := dict "rest" 8080 "grpc" 65003 "metrics" 8001 }}{{ $_ = set $own $name (dict "listen" (print "[::]:" $port)) }}{{ end }}
 {{- with $manager.pendingPods }}{{ $_ = set $own "pendingPods" (deepCopy .) }}{{ end }}
 {{- with dig "hub" "endpoint" "" (.Values.node.peer | default dict) }}{{ $_ = merge $own (dict "hub" (dict "endpoint" .)) }}{{ end }}
@@ -12,6 +13,16 @@
   {{- $selector := list "eks.amazonaws.com/compute-type!=fargate" "type!=virtual-kubelet" }}
   {{- if not .Values.node.controlPlane }}{{ $selector = append $selector "!node-role.kubernetes.io/control-plane" }}{{ end }}
   {{- range $key, $value := merge (dict "kubernetes.io/os" "linux") .Values.node.nodeSelector }}{{ $selector = append $selector (print $key "=" $value) }}{{ end }}
+  {{- $alternatives := list }}
+  {{- range dig "nodeAffinity" "requiredDuringSchedulingIgnoredDuringExecution" "nodeSelectorTerms" list (.Values.node.affinity | default dict) }}
+    {{- $terms := list "kubernetes.io/os" }}
+    {{- range .matchExpressions }}
+      {{- $form := get (dict "In" "%s in (%s)" "NotIn" "%s notin (%s)" "Exists" "%s%s" "DoesNotExist" "!%s%s" "Gt" "%s>%s" "Lt" "%s<%s") .operator }}
+      {{- $terms = append $terms (printf $form .key (join "," (.values | default list))) }}
+    {{- end }}
+    {{- $alternatives = append $alternatives (join "," $terms) }}
+  {{- end }}
+  {{- with $alternatives }}{{ $selector = append $selector (join "||" .) }}{{ end }}
   {{- $warmUp := .Values.warmUp }}
   {{- $_ = set $own "newNodes" (dict "hold" (dig "holdNewNodes" true $warmUp) "selector" $selector "taint" $warmUp.taint "timeout" $warmUp.timeout) }}
   {{- /* The list is in a file of its own, so that a change does not replace the pod and a database in its emptyDir. */}}
@@ -79,9 +90,14 @@ store: {limit: 10GiB, keepFreePercent: 20}
 
 {{- define "d7y.config.snapshotter" -}}
 {{- $kubelets := list "/var/lib/k0s/kubelet" "/var/snap/microk8s/common/var/lib/kubelet" "/var/lib/kubelet" }}
-{{- $own := dict "volumes" (dict "kubeletDirectories" $kubelets) }}
-{{- if .Values.monitoring.serviceMonitor }}{{ $_ := set $own "metrics" (dict "listen" "[::]:4004") }}{{ end }}
+{{- $own := dict "volumes" (dict "kubeletDirectories" $kubelets) "metrics" (dict "listen" "[::]:4004") }}
 {{- mergeOverwrite $own (deepCopy .Values.node.snapshotter) | toJson }}
+{{- end }}
+
+{{/* The snapshotter's metrics port. Empty if there is no snapshotter, or if other hosts cannot reach its port. */}}
+{{- define "d7y.snapshotterPort" -}}
+{{- $listen := dig "metrics" "listen" "" (include "d7y.config.snapshotter" . | fromJson) | default "" }}
+{{- if and (eq .Values.mode "host") (not (regexMatch `^(127\.|\[::1\])` $listen)) }}{{ regexFind `\d+$` $listen }}{{ end }}
 {{- end }}
 
 {{/* Makes JSON a container's argument, in which Kubernetes expands $(NAME). */}}

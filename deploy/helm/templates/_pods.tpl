@@ -6,15 +6,15 @@ app.kubernetes.io/name: d7y
 app.kubernetes.io/component: {{ . }}
 {{- end }}
 
-{{/* Takes a list of the component's name and its values. `podLabels` cannot replace the labels that select the pod. */}}
+{{/* Takes a list of the component's name, its values and the root context. Users cannot replace the labels that select the pod. */}}
 {{- define "d7y.podLabels" -}}
 {{ include "d7y.selector" (first .) }}
-{{- with omit ((last .).podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/component" }}
+{{- with omit (merge dict ((index . 1).podLabels | default dict) ((last .).Values.commonLabels | default dict)) "app.kubernetes.io/name" "app.kubernetes.io/component" }}
 {{ toYaml . }}
 {{- end }}
 {{- end }}
 
-{{/* Takes a list of the root context, the object's name and the component's name. Ends within `labels`. */}}
+{{/* Takes a list of the root context, the object's name and the component's name, and optionally more labels. Ends within `labels`. */}}
 {{- define "d7y.metadata" -}}
 namespace: {{ (first .).Release.Namespace }}
 {{ include "d7y.clusterMetadata" . }}
@@ -25,10 +25,9 @@ namespace: {{ (first .).Release.Namespace }}
 {{- $root := first . -}}
 name: {{ index . 1 }}
 labels:
-  {{- include "d7y.selector" (index . 2) | nindent 2 }}
-  app.kubernetes.io/instance: {{ $root.Release.Name | quote }}
-  app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
-  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+  {{- $own := dict "app.kubernetes.io/instance" $root.Release.Name "app.kubernetes.io/version" $root.Chart.AppVersion "app.kubernetes.io/managed-by" $root.Release.Service }}
+  {{- range slice . 3 }}{{ $own = merge $own (. | default dict) }}{{ end }}
+  {{- include "d7y.podLabels" (list (index . 2) (dict "podLabels" $own) $root) | nindent 2 }}
   {{- if not (include "d7y.connected" $root) }}
   d7y.io/fixed: {{ include "d7y.fixed" $root | sha256sum | trunc 16 | quote }}
   {{- end }}
@@ -202,7 +201,7 @@ and annotations. `kubectl drain` and the cluster autoscaler keep pods that have 
 {{- end -}}
 metadata:
   labels:
-    {{- include "d7y.podLabels" (list .name $values) | nindent 4 }}
+    {{- include "d7y.podLabels" (list .name $values .root) | nindent 4 }}
   {{ include "d7y.podAnnotations" (list (dict "d7y.io/config" (print (include (print "d7y.config." .name) .root) $ca | sha256sum)) $values.podAnnotations .annotations) }}
 spec:
   serviceAccountName: d7y-{{ .name }}

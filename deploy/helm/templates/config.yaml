@@ -9,6 +9,7 @@ data:
   {{ . }}.yaml: {{ include (print "d7y.config." .) $ | toJson }}
   {{- end }}
   warm-up.txt: {{ join "\n" .Values.warmUp.images | toJson }}
+  follow.json: {{ .Values.follow | default list | toJson | toJson }}
   {{- with .Values.registryCA }}
   registry-ca.crt: {{ toJson . }}
   {{- end }}

@@ -74,7 +74,7 @@ spec:
 {{- define "d7y.jobPod" -}}
 metadata:
   labels:
-    {{- include "d7y.selector" .name | nindent 4 }}
+    {{- include "d7y.podLabels" (list .name dict .root) | nindent 4 }}
   {{ include "d7y.podAnnotations" list }}
 spec:
   restartPolicy: Never

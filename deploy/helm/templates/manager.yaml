@@ -11,7 +11,7 @@
   {{- $_ = set $pod "data" ($hasVolume | empty | ternary (dict "emptyDir" dict) (dict "persistentVolumeClaim" (dict "claimName" "d7y-manager"))) }}
   {{- $_ = set $pod "mounts" (list (dict "name" "data" "mountPath" "/var/lib/d7y")) }}
 {{- end }}
-{{- $sources := list (dict "configMap" (dict "name" "d7y-config" "optional" true "items" (list (dict "key" "warm-up.txt" "path" "warm-up.txt")))) }}
+{{- $sources := list (dict "configMap" (dict "name" "d7y-config" "optional" true "items" (list (dict "key" "warm-up.txt" "path" "warm-up.txt") (dict "key" "follow.json" "path" "follow.json")))) }}
 {{- with $database.existingSecret }}
   {{- $sources = append $sources (dict "secret" (dict "name" . "items" (list (dict "key" $database.key "path" "database-url")))) }}
 {{- end }}
@@ -46,13 +46,37 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "d7y.metadata" (list . "d7y-manager" "manager") | nindent 2 }}
+  {{- with ($manager.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  type: {{ ($manager.service).type | default "ClusterIP" }}
   ipFamilyPolicy: PreferDualStack
   selector:
     {{- include "d7y.selector" "manager" | nindent 4 }}
   ports:
     - {name: grpc, port: 65003}
-    - {name: https, port: 8080}
+    {{- $protocol := ternary "http" "https" (dig "rest" "plaintext" false $manager.config) }}
+    - {name: https, port: 8080{{ if ($manager.ingress).enabled }}, appProtocol: {{ $protocol }}{{ end }}}
+{{- if ($manager.ingress).enabled }}
+{{- $host := required "manager.ingress.host is required with manager.ingress.enabled" $manager.ingress.host }}
+{{- $backend := dict "nginx.ingress.kubernetes.io/backend-protocol" (upper $protocol) "alb.ingress.kubernetes.io/backend-protocol" (upper $protocol) }}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-manager" "manager") | nindent 2 }}
+  annotations: {{ merge dict ($manager.ingress.annotations | default dict) $backend | toJson }}
+spec:
+  {{- with $manager.ingress.className }}
+  ingressClassName: {{ . }}
+  {{- end }}
+  tls: [{hosts: [{{ quote $host }}]{{ with $manager.ingress.tlsSecret }}, secretName: {{ . }}{{ end }}}]
+  rules:
+    - host: {{ quote $host }}
+      http:
+        paths: [{path: /, pathType: Prefix, backend: {service: {name: d7y-manager, port: {name: https}}}}]
+{{- end }}
 {{- if $hasVolume }}
 ---
 apiVersion: v1

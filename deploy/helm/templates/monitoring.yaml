@@ -10,14 +10,15 @@ spec:
   selector: {app.kubernetes.io/name: d7y}
   ports:
     - {name: metrics, port: 4002, targetPort: metrics}
+    {{- if include "d7y.snapshotterPort" . }}
     - {name: snapshotter, port: 4004, targetPort: snapshotter}
+    {{- end }}
 {{- if $monitoring.serviceMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "d7y.metadata" (list . "d7y" "metrics") | nindent 2 }}
-    {{- with $monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- include "d7y.metadata" (list . "d7y" "metrics" $monitoring.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -25,8 +26,14 @@ spec:
   endpoints:
     {{- range list "metrics" "snapshotter" }}
     - port: {{ . }}
+      {{- with $monitoring.interval }}
+      interval: {{ . }}
+      {{- end }}
       relabelings:
         - {sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: node}
+        # The dashboard lists instances. A node's daemons get the Node's name, and the others their pod's.
+        - {sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
+        - {sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component, node], regex: "node;(.+)", targetLabel: instance}
     {{- end }}
 {{- end }}
 {{- if $monitoring.alertRules }}
@@ -34,8 +41,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "d7y.metadata" (list . "d7y" "metrics") | nindent 2 }}
-    {{- with $monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- include "d7y.metadata" (list . "d7y" "metrics" $monitoring.labels) | nindent 2 }}
 spec:
   {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
 {{- end }}

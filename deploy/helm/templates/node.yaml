@@ -46,23 +46,40 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "d7y.podLabels" (list "node" $node) | nindent 8 }}
+        {{- include "d7y.podLabels" (list "node" $node .) | nindent 8 }}
       {{ include "d7y.podAnnotations" (list (dict "d7y.io/config" (include "d7y.config.peer" . | sha256sum)) $node.podAnnotations) }}
     spec:
       serviceAccountName: d7y-node
       hostNetwork: true
       {{- include "d7y.pod" . | nindent 6 }}
       {{- include "d7y.placement" (list . $node) | nindent 6 }}
+      {{- $affinity := $node.affinity | default dict }}
+      {{- $ofNodes := $affinity.nodeAffinity | default dict }}
       affinity:
+        {{- range $key, $value := omit $affinity "nodeAffinity" }}
+        {{ $key }}: {{ toJson $value }}
+        {{- end }}
         nodeAffinity:
+          {{- with $ofNodes.preferredDuringSchedulingIgnoredDuringExecution }}
+          preferredDuringSchedulingIgnoredDuringExecution: {{ toJson . }}
+          {{- end }}
           requiredDuringSchedulingIgnoredDuringExecution:
+            # Terms are alternatives, so each of the user's gets the chart's requirements.
             nodeSelectorTerms:
+              {{- range ($ofNodes.requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms | default (list dict) }}
               - matchExpressions:
                   - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
                   - {key: type, operator: NotIn, values: [virtual-kubelet]}
                   {{- if not $node.controlPlane }}
                   - {key: node-role.kubernetes.io/control-plane, operator: DoesNotExist}
                   {{- end }}
+                  {{- range .matchExpressions }}
+                  - {{ toJson . }}
+                  {{- end }}
+                {{- with .matchFields }}
+                matchFields: {{ toJson . }}
+                {{- end }}
+              {{- end }}
       {{- if $isMirror }}
       dnsPolicy: ClusterFirstWithHostNet
       securityContext:
@@ -157,7 +174,9 @@ spec:
           # The host's daemons listen on these ports.
           ports:
             - {name: metrics, containerPort: 4002}
-            - {name: snapshotter, containerPort: 4004}
+            {{- with include "d7y.snapshotterPort" . }}
+            - {name: snapshotter, containerPort: {{ . }}}
+            {{- end }}
           {{- include "d7y.liveness" $agentProbe | nindent 10 }}
           {{- include "d7y.readiness" $agentProbe | nindent 10 }}
           securityContext: {privileged: true, runAsUser: 0, runAsGroup: 0, readOnlyRootFilesystem: true}

@@ -7,7 +7,7 @@ kind: ServiceAccount
 metadata:
   {{- include "d7y.metadata" (list $ (print "d7y-" .) .) | nindent 2 }}
   # If the policy in fixed.yaml refuses this object, Argo CD stops before it has changed or pruned any other.
-  annotations: {argocd.argoproj.io/sync-wave: "-1"}
+  annotations: {{ merge (dict "argocd.argoproj.io/sync-wave" "-1") (((get $.Values .).serviceAccount).annotations | default dict) | toJson }}
 {{- end }}
 {{- if not $gossip }}
 ---
@@ -18,6 +18,7 @@ metadata:
 rules:
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
   # For the Nodes of a gate's pods.
   - {apiGroups: [node.k8s.io], resources: [runtimeclasses], verbs: [list]}
   - {apiGroups: [resource.k8s.io], resources: [deviceclasses], verbs: [list]}

@@ -69,6 +69,9 @@ The daemons' keys and types are in files/configuration.txt, which a test generat
   {{- if and .gossip.enabled .warmUp.images }}
     {{- fail "warmUp.images needs the manager, and so cannot be combined with gossip.enabled" }}
   {{- end }}
+  {{- if and .gossip.enabled (or .follow (.manager.ingress).enabled) }}
+    {{- fail "follow and manager.ingress need the manager, and so cannot be combined with gossip.enabled" }}
+  {{- end }}
   {{- range .warmUp.images }}
     {{- $reference := `(oci://)?((localhost|[\w-]*[.:\[][\w.:\]-]*)/)?[a-z0-9]+([._/-]+[a-z0-9]+)*(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?` }}
     {{- if not (regexMatch (printf "^(%s|https?://.+/v2/.+/manifests/.+)$" $reference) .) }}
