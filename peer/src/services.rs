@@ -14,7 +14,7 @@ use d7y_peer_engine::rates::Rates;
 use d7y_peer_engine::trust::Trust;
 use d7y_peer_engine::{Engine, EngineParts};
 
-use crate::config::Config;
+use crate::config::{Config, OfflineConfig};
 use crate::overview::Overview;
 use crate::profile::Profile;
 
@@ -31,11 +31,14 @@ pub struct Services {
     /// How long a read waits for the swarm before it goes to the origin.
     pub origin_fallback_after: Duration,
     pub serves_outdated_files: bool,
+    pub offline: OfflineConfig,
+    pub proof_lifetime: Duration,
 }
 
 impl Services {
     pub fn new(engine: Engine, parts: EngineParts, config: &Config) -> Arc<Self> {
         let (profile, serves_outdated_files) = (config.profile(), config.fetch.serve_outdated_files);
+        let offline = config.mirror.offline.clone();
         let EngineParts { config, origin, trust, cluster, metrics, rates, tasks, .. } = parts;
         let (overview, origin_fallback_after) = (Overview::default(), config.origin_fallback_after);
         Arc::new(Self {
@@ -50,6 +53,8 @@ impl Services {
             tasks,
             origin_fallback_after,
             serves_outdated_files,
+            offline,
+            proof_lifetime: config.proof_lifetime,
         })
     }
 }

@@ -41,7 +41,6 @@ use d7y_peer_engine::cluster::Cluster;
 use d7y_peer_engine::cluster::seeds::SeedBook;
 use d7y_peer_engine::failure::chain;
 use d7y_peer_engine::metrics::Metrics;
-use d7y_peer_engine::traces::Traces;
 use d7y_peer_engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
 use d7y_peer_engine::{Engine, EngineConfig, EngineParts};
 
@@ -128,13 +127,13 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         identity: identity.clone(),
         trust,
         origin: origin.clone(),
-        cluster: cluster.clone(),
+        cluster,
         seeds: control.seeds.clone(),
         metrics: peer_metrics.clone(),
         rates: Arc::default(),
         tasks: tasks.clone(),
     };
-    let (engine, fetch_loop) = Engine::new(&store, &parts, spans.clone());
+    let (engine, fetch_loop) = Engine::new(&store, &parts, spans.clone())?;
     let services = Services::new(engine, parts, &config);
     let reloadable = Reloadable::new(&services, &store, &config);
     let running = Running {
@@ -154,7 +153,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     };
     let servers = doors.open(&config, &services)?;
     let views = status::views(&config, &peer_id, &services, gossip.as_ref().map(Gossip::view));
-    let traces = Traces::new(&store, cluster.clone(), services.engine.downloader.clone(), tasks.clone())?;
+    let traces = services.engine.traces.clone();
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
 
@@ -187,7 +186,10 @@ fn start_maintenance(
     reloadable: &Reloadable,
 ) {
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
-    tasks.supervise("inventory", services.engine.cache.clone().keep_inventory());
+    tasks.supervise(
+        "inventory",
+        services.engine.cache.clone().keep_inventory(services.engine.documents.clone()),
+    );
     tasks.supervise("completion", services.engine.completer.clone().run());
     tasks.supervise("proofs", services.engine.access.clone().keep_proofs());
     tasks.supervise("dedup", crate::care::dedup::run(services.clone(), store.clone()));

@@ -19,6 +19,7 @@ pub(crate) fn of(core: &Scheduler, task: TaskId) -> TaskHolders {
         peer_id: peer.id.to_string(),
         is_seed: peer.role == Role::Seed,
         is_whole: *is_whole,
+        address: peer.address.clone(),
     });
     let whereabouts = Whereabouts {
         task: task.0.to_vec(),

@@ -1,5 +1,6 @@
 //! Builds the owner of each group, from the bottom up.
 
+use std::io;
 use std::sync::Arc;
 
 use d7y_chassis::spans::Spans;
@@ -10,10 +11,12 @@ use crate::cache::Cache;
 use crate::cache::completion::Completer;
 use crate::config::EngineParts;
 use crate::content::OriginReads;
+use crate::documents::Documents;
 use crate::fetch::downloader::Downloader;
 use crate::open::Opener;
 use crate::read::Files;
 use crate::serve::Uploads;
+use crate::traces::{Shelf, Traces};
 
 /// The parts of the engine that the daemon calls.
 pub struct Engine {
@@ -24,6 +27,8 @@ pub struct Engine {
     pub completer: Arc<Completer>,
     pub files: Arc<Files>,
     pub uploads: Arc<Uploads>,
+    pub traces: Arc<Traces>,
+    pub documents: Arc<Documents>,
 }
 
 impl Engine {
@@ -32,7 +37,8 @@ impl Engine {
         store: &Arc<Store>,
         parts: &EngineParts,
         spans: Spans,
-    ) -> (Self, impl Future<Output = ()> + Send + use<>) {
+    ) -> io::Result<(Self, impl Future<Output = ()> + Send + use<>)> {
+        let shelf = Arc::new(Shelf::open(store.directory().join("traces"), store.clone())?);
         let reads = OriginReads::new(store, parts);
         let access = Access::new(parts, &reads);
         let (downloader, fetch_loop) = Downloader::new(parts, &reads, &access);
@@ -41,7 +47,13 @@ impl Engine {
         // Before anything is counted towards the store's limit, which the layers of images are not.
         let completer = Completer::new(store, parts, &opener);
         let files = Files::new(store, parts, &opener);
-        let uploads = Uploads::new(&reads, parts, spans, &opener);
-        (Self { access, downloader, opener, cache, completer, files, uploads }, fetch_loop)
+        let documents = Documents::new(store, parts, &shelf, &opener);
+        let traces =
+            Traces::new(store, shelf, parts.cluster.clone(), downloader.clone(), parts.tasks.clone());
+        let uploads = Uploads::new(&reads, parts, spans, &opener, documents.clone());
+        Ok((
+            Self { access, downloader, opener, cache, completer, files, uploads, traces, documents },
+            fetch_loop,
+        ))
     }
 }

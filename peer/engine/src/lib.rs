@@ -11,6 +11,7 @@
 //! | [`serve`] | `Uploads` | Answers other peers. |
 //! | [`read`] | `Files` | Reads files and blobs for `d7y get`, mounts, the proxy, the gateways and the mirror. |
 //! | [`cache`] | `Cache` | Lists, pins and removes stored content, and has the `Completer` of this node's images. |
+//! | [`documents`] | `Documents` | Keeps and finds the manifests and configs of images, for a registry's outage. |
 //! | [`traces`] | `Traces` | Records the order of a start's reads, and prefetches in that order. |
 //! | [`open`] | `Opener` | Gets the index of a layer or file, from a parent or from its origin. |
 //! | [`fetch`] | `Downloader` | Gets the missing chunks of content that has an index. |
@@ -57,6 +58,7 @@ pub mod cluster;
 mod config;
 mod content;
 mod decoding;
+pub mod documents;
 mod engine;
 pub mod failure;
 pub mod fetch;

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::fault::fault_if;
 
+/// A year of 365.25 days, as durations in the configuration count it.
+const YEAR_SECONDS: u64 = 31_557_600;
+
 /// A mirror of all registries for programs of this node that pull whole images.
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -24,7 +27,8 @@ pub struct MirrorConfig {
     pub offline: OfflineConfig,
 }
 
-/// Pulls of what has been pulled here before, while its registry is away.
+/// Pulls of cached images while their registry is down or has deleted them. These keys also apply to the kubelet's pulls
+/// through the snapshotter, without a mirror.
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct OfflineConfig {
@@ -35,9 +39,9 @@ pub struct OfflineConfig {
     /// successful anonymous response. 0s disables this.
     pub public_for: HumanDuration,
     /// How long a client may pull a cached private repository while its registry is unreachable, counted from when the registry
-    /// last accepted the same password or token.
+    /// last accepted the same password or token. For the kubelet's pulls `access.proofLifetime` applies instead, and 0s disables them.
     pub private_for: HumanDuration,
-    /// Also resolve tags while their registry is unreachable, to the image that each had at its last pull here. That image may be outdated.
+    /// Also resolve tags while their registry is unreachable, to the image that each had at its last pull or preheat on this node. That image may be outdated.
     /// Otherwise only images that are named by digest are served.
     pub tags: bool,
 }
@@ -51,7 +55,7 @@ impl Default for MirrorConfig {
 
 impl Default for OfflineConfig {
     fn default() -> Self {
-        let [after, public_for, private_for] = [10, 7 * 24 * 3600, 3600].map(HumanDuration::from_secs);
+        let [after, public_for, private_for] = [10, 100 * YEAR_SECONDS, 3600].map(HumanDuration::from_secs);
         Self { after, public_for, private_for, tags: false }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! Blobs come through the swarm, once per cluster from their registry. All else is asked of the registry, with the client's own
 //! login or none: a client gets what the registry gives it, and nothing by what this peer is logged in with. While the registry is away,
-//! the clients that it had admitted are given the kept manifests that they name by digest. Clients go to the registry themselves when this fails.
+//! the clients that it had admitted are given the kept manifests that they name by digest, and `kept` finds those of public images in the cluster.
+//! Clients go to the registry themselves when this fails.
 
 use std::io;
 use std::sync::Arc;
@@ -18,21 +19,27 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 
 use self::admission::{Admissions, Client};
 use self::clients::{is_from_containerd, location_for_ollama};
+use self::kept::ConfigSource;
 use self::manifests::Manifests;
 use self::paths::{MirrorPath, MirrorRequest};
 use self::silence::SilentRegistries;
 use crate::config::MirrorConfig;
+use crate::front::outage::is_outage;
 use crate::front::web::{self, WebAnswer, value, whole};
 use crate::services::Services;
 use d7y_peer_engine::access::blocklist::BLOCKED;
+use d7y_peer_engine::bounded::Lru;
 use d7y_peer_engine::failure::of_origin;
 use d7y_peer_engine::metrics::{BySource, Source};
 
 /// containerd waits this many times longer for a blob than for a manifest, because a busy seed may have queued it.
 const BLOB_WAIT_FACTOR: u32 = 3;
+/// The configs that recent manifests have named. A client requests one right after its manifest.
+const MAX_CONFIGS: usize = 1024;
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 /// The headers of a registry's answer that are passed on to the client as they are.
 const PASSED: [HeaderName; 7] = [
@@ -50,6 +57,7 @@ pub struct Mirror {
     config: MirrorConfig,
     admissions: Admissions,
     manifests: Manifests,
+    configs: Mutex<Lru<Sha256Digest, ConfigSource, MAX_CONFIGS>>,
     silence: SilentRegistries,
     /// A registry may respond while the storage to which it redirects does not.
     blob_silence: SilentRegistries,
@@ -69,6 +77,7 @@ impl Mirror {
             config,
             admissions: Admissions::new(),
             manifests: Manifests::default(),
+            configs: Mutex::default(),
             silence: SilentRegistries::default(),
             blob_silence: SilentRegistries::default(),
         }
@@ -240,6 +249,9 @@ impl Mirror {
         if request.method == Method::HEAD {
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
+        if let Some(config) = Box::pin(self.kept_config(client, digest)).await {
+            return Ok(whole(StatusCode::OK, headers, config));
+        }
         let (head, range) = web::ranged(&request.headers, headers, size);
         let blob = LayerRef {
             registry: client.registry.clone(),
@@ -253,6 +265,7 @@ impl Mirror {
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
         let beginning = Box::pin(async {
             let parts = self.services.engine.files.mirrored(&blob, range).await?;
+            let parts = self.keeping_config(client, &blob, parts);
             let parts =
                 parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a blob to a client of the registry mirror"));
             web::begun(parts.boxed()).await
@@ -289,11 +302,6 @@ impl Mirror {
             Err(io::Error::new(io::ErrorKind::TimedOut, problem))
         })
     }
-}
-
-/// 501 is none: a registry that is well answers so to a HEAD that it does not implement.
-fn is_outage(status: StatusCode) -> bool {
-    status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
 }
 
 fn question(asked: &MirrorRequest<'_>, request: &Parts) -> PassthroughRequest {
@@ -363,6 +371,7 @@ fn code_of(status: StatusCode) -> &'static str {
 
 mod admission;
 mod clients;
+mod kept;
 mod manifest_requests;
 mod manifests;
 mod paths;

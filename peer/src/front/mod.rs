@@ -13,6 +13,7 @@ mod hub;
 mod images;
 pub mod local;
 pub mod mirror;
+mod outage;
 pub mod proxy;
 pub mod s3;
 pub mod status;

@@ -46,11 +46,17 @@ pub enum Purpose {
     /// The asker has the index, but no peer that it knows holds what its readers wait for: whoever is asked reads the
     /// task again from its origin, if that is for it to do. The first answer says whether.
     BackToSource = 1,
+    /// To have a kept manifest or config, which comes in place of an index.
+    Document = 2,
+    /// The same from a seed, which first gets the document from a holder if it lacks it.
+    KeepDocument = 3,
 }
 
 impl Purpose {
     pub(crate) fn from_number(number: u32) -> Option<Self> {
-        [Self::Index, Self::BackToSource].into_iter().find(|purpose| *purpose as u32 == number)
+        [Self::Index, Self::BackToSource, Self::Document, Self::KeepDocument]
+            .into_iter()
+            .find(|purpose| *purpose as u32 == number)
     }
 }
 

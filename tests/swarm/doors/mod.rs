@@ -15,6 +15,7 @@ mod listing_pages;
 mod local;
 mod offline;
 mod origins;
+mod outage;
 mod passing;
 mod private_content;
 mod proxy;

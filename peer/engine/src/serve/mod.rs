@@ -37,6 +37,7 @@ use crate::config::{EngineConfig, EngineParts};
 use crate::content::cold::ColdReads;
 use crate::content::suppliers::Node;
 use crate::content::{OriginReads, is_local};
+use crate::documents::Documents;
 use crate::failure::{OpenFailure, failed, stopping, unavailable};
 use crate::fetch::downloader::Downloader;
 use crate::metrics::Metrics;
@@ -58,6 +59,7 @@ pub struct Uploads {
     access: Arc<Access>,
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
+    documents: Arc<Documents>,
     cold: Arc<ColdReads>,
     /// Tasks for which a background task is already doing what another peer has requested: an origin read, or engaging the layer.
     promised: Arc<Mutex<HashSet<TaskId>>>,
@@ -69,6 +71,7 @@ impl Uploads {
         parts: &EngineParts,
         spans: Spans,
         opener: &Arc<Opener>,
+        documents: Arc<Documents>,
     ) -> Arc<Self> {
         let EngineParts { config, identity, trust, metrics, rates, tasks, .. } = parts.clone();
         let (access, downloader) = opener.parts();
@@ -87,6 +90,7 @@ impl Uploads {
             access,
             opener,
             downloader,
+            documents,
             promised,
         })
     }
@@ -149,16 +153,14 @@ impl Uploads {
             (Ok(progress::Open::Ready(ready)), Purpose::Index) => {
                 follower.give(ready, self.opener.running(task)).await
             }
-            (Ok(progress::Open::Ready(ready)), Purpose::BackToSource) => {
-                request.answer(&self.downloader, ready).await
-            }
+            (Ok(progress::Open::Ready(ready)), _) => request.answer(&self.downloader, ready).await,
             (Ok(progress::Open::Following(progress)), Purpose::Index) => {
                 match line::join(self.downloader.fetcher(), &open, &progress, send).await {
                     Some(relay) => Opening::Elsewhere(relay.to_string()),
                     None => follower.follow(progress).await,
                 }
             }
-            (Ok(progress::Open::Following(progress)), Purpose::BackToSource) => {
+            (Ok(progress::Open::Following(progress)), _) => {
                 self.promise(request.clone(), task, progress.clone());
                 let answered = request.answer_once_open(&self.downloader, progress, send);
                 closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
@@ -215,6 +217,13 @@ impl Provider for Uploads {
         let (this, (send, mut receive)) = (self.clone(), Feed::channel());
         receive.rates = self.rates.of_upload(open.content.task(), open.content.application());
         self.tasks.detach("serve an opening", async move {
+            if matches!(open.purpose, Purpose::Document | Purpose::KeepDocument) {
+                tokio::select! {
+                    answer = Box::pin(this.documents.answer(&open)) => drop(send.send(answer).await),
+                    () = send.closed() => {}
+                }
+                return;
+            }
             let (task, suppliers) = (open.content.task(), this.opener.suppliers());
             if open.for_pod {
                 this.opener.hear_of_pod(&open.content);

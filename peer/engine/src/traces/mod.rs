@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use self::paths::FilePart;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
 use self::runs::{Placed, ReadOrder, in_order, joined, runs_of, thinned};
-use self::shelf::Shelf;
+pub(crate) use self::shelf::Shelf;
 use crate::cluster::Cluster;
 use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
@@ -78,15 +78,15 @@ type OpeningLayer = Shared<BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>>;
 type Opens = HashMap<TaskId, OpeningLayer>;
 
 impl Traces {
-    pub fn new(
+    pub(crate) fn new(
         store: &Arc<Store>,
+        shelf: Arc<Shelf>,
         cluster: Arc<Cluster>,
         downloader: Arc<Downloader>,
         tasks: Tasks,
-    ) -> io::Result<Arc<Self>> {
-        let shelf = Arc::new(Shelf::open(store.directory().join("traces"), store.clone())?);
+    ) -> Arc<Self> {
         let images = LruCache::new(MAX_IMAGES).into();
-        Ok(Arc::new(Self { shelf, store: store.clone(), cluster, downloader, tasks, images }))
+        Arc::new(Self { shelf, store: store.clone(), cluster, downloader, tasks, images })
     }
 
     /// Prefetches for an image in the background, as its layers open. Returns true if the image has a trace of its own.

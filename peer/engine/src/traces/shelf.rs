@@ -1,4 +1,4 @@
-//! The traces on this node's disk.
+//! The traces and the images' documents on this node's disk.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -12,11 +12,11 @@ use d7y_store::Store;
 use d7y_types::{BLOCK_BYTES, Sha256Digest};
 use parking_lot::Mutex;
 
-/// Traces of some thousand images; the oldest go. A small store gives them only a part of its limit.
+/// Enough for some thousand images; the oldest go. A small store gives them only a part of its limit.
 const MAX_KEPT_BYTES: u64 = 64 << 20;
 const LIMIT_PART: u64 = 32;
 
-/// The traces on this node's disk, which the store's limit counts.
+/// Small files that are evicted in the order of their writing. The store's limit counts them.
 pub struct Shelf {
     directory: PathBuf,
     store: Arc<Store>,
@@ -54,7 +54,17 @@ impl Shelf {
 
     /// Takes a trace in when there is room for it; it is only advice.
     pub fn keep(&self, image: Sha256Digest, body: &[u8]) -> io::Result<()> {
-        let (name, bytes) = (image.to_hex(), blocks(body.len() as u64));
+        self.keep_as(image.to_hex(), body)
+    }
+
+    /// The rest of each name that begins with `prefix`. It waits for a write in progress.
+    pub fn names_after(&self, prefix: &str) -> Vec<String> {
+        self.kept.lock().iter().filter_map(|(name, _)| name.strip_prefix(prefix)).map(str::to_owned).collect()
+    }
+
+    /// Writes a file if there is free space for it.
+    pub fn keep_as(&self, name: String, body: &[u8]) -> io::Result<()> {
+        let bytes = blocks(body.len() as u64);
         if bytes > self.budget_bytes() {
             return Ok(());
         }
@@ -67,7 +77,7 @@ impl Shelf {
         if let Err(full) = self.store.budget().count_beside(others + bytes) {
             tracing::debug!(
                 error = crate::failure::chain(&full),
-                "the cache has no free space to save an image's read order for prefetching"
+                "the cache has no free space to save an image's read order, manifest or config"
             );
             return Ok(());
         }

@@ -22,12 +22,17 @@ pub fn has_mirror(origin: &Origin, blob: &LayerRef) -> bool {
 impl Origin {
     /// True when all that this process has read of the blob's repository so far was given to it as to anybody. Asks nobody.
     pub fn was_anonymous(&self, blob: &LayerRef) -> bool {
-        let is_bare = self.registries.endpoints(&blob.registry).is_ok_and(|endpoints| {
+        self.was_anonymous_at(&blob.registry, &blob.repository)
+    }
+
+    /// The same for a repository by its name.
+    pub fn was_anonymous_at(&self, registry: &str, repository: &str) -> bool {
+        let is_bare = self.registries.endpoints(registry).is_ok_and(|endpoints| {
             endpoints
                 .iter()
                 .all(|endpoint| endpoint.headers.is_empty() && endpoint.without_identity.is_none())
         });
-        is_bare && !self.fetcher.tokens.logged_in.has(&blob.repository)
+        is_bare && !self.fetcher.tokens.logged_in.has(repository)
     }
 
     /// True when the registry gives a byte of the blob to somebody without a login. No HEAD: its redirect may lead to a page for

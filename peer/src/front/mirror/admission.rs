@@ -30,8 +30,8 @@ pub struct Client {
 }
 
 pub struct Admissions {
-    /// By repository and what the client has shown, hashed.
-    admitted: Mutex<Lru<[u8; 32], Instant, MAX_REMEMBERED>>,
+    /// By repository and what the client has shown, hashed. `None` if the admission has ended.
+    admitted: Mutex<Lru<[u8; 32], Option<Instant>, MAX_REMEMBERED>>,
     /// Of blobs, as manifests of their repository say.
     sizes: Mutex<Lru<(String, String, Sha256Digest), u64, MAX_REMEMBERED>>,
     /// The way in that the registry last told a client without a login, by that client's key.
@@ -45,7 +45,7 @@ impl Client {
         origin.for_visitor(&self.registry, self.authorization.as_deref().map(Login::shown))
     }
 
-    fn without_login(&self) -> Self {
+    pub fn without_login(&self) -> Self {
         Self { registry: self.registry.clone(), repository: self.repository.clone(), authorization: None }
     }
 }
@@ -70,13 +70,17 @@ impl Admissions {
     pub fn admit(&self, client: &Client) {
         let (anybody, own) = (self.key(&client.without_login()), self.key(client));
         let mut admitted = self.admitted.lock();
-        admitted.pop(&anybody);
-        admitted.put(own, Instant::now());
+        admitted.put(anybody, None);
+        admitted.put(own, Some(Instant::now()));
     }
 
     /// The registry has answered the client 401 or 403.
     pub fn refuse(&self, client: &Client, challenge: Option<&HeaderValue>) {
-        self.admitted.lock().pop(&self.key(client));
+        // Only the repository's own entry is made, so that wrong passwords do not displace admissions.
+        match client.authorization {
+            None => self.admitted.lock().put(self.key(client), None),
+            Some(_) => self.admitted.lock().pop(&self.key(client)),
+        };
         let challenge =
             challenge.filter(|text| client.authorization.is_none() && text.len() <= MAX_CHALLENGE_BYTES);
         // A copy: the header holds on to the buffer of its connection.
@@ -91,7 +95,13 @@ impl Admissions {
     }
 
     fn is_admitted(&self, client: &Client, within: Duration) -> bool {
-        self.admitted.lock().get(&self.key(client)).is_some_and(|since| since.elapsed() < within)
+        let since = self.admitted.lock().get(&self.key(client)).copied().flatten();
+        since.is_some_and(|since| since.elapsed() < within)
+    }
+
+    /// True if the registry's last answer for the repository was to a login, or refused a client without one.
+    pub fn needs_login(&self, client: &Client) -> bool {
+        self.admitted.lock().get(&self.key(&client.without_login())) == Some(&None)
     }
 
     /// True when the client may have what is kept of its repository, should the registry be away.

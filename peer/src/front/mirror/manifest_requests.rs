@@ -7,9 +7,10 @@ use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
 
 use super::admission::Client;
-use super::manifests::Manifest;
+use super::manifests::{Manifest, accepts};
 use super::paths::MirrorRequest;
-use super::{CONTENT_DIGEST, Heard, Mirror, is_outage, pass_back, question, refuse, refuse_as};
+use super::{CONTENT_DIGEST, Heard, Mirror, pass_back, question, refuse, refuse_as};
+use crate::front::outage::is_outage;
 use crate::front::web::{self, WebAnswer, value, whole};
 
 const NO_OFFLINE_TAGS: &str = "the registry is unreachable, and the cached image of this tag may be outdated; \
@@ -25,10 +26,18 @@ enum Revalidation {
 }
 
 impl Mirror {
-    /// Tells a client whose tag the cache could have resolved why it gets the registry's failure.
+    /// Falls back on the cluster's manifests. Tells a client whose tag the cache could have resolved why it gets the registry's failure.
     pub(super) async fn manifest(&self, asked: &MirrorRequest<'_>, name: &str, request: &Parts) -> WebAnswer {
         let mut answer = self.current_manifest(asked, name, request).await.unwrap_or_else(|refusal| refusal);
-        let is_away = is_outage(answer.status()) || answer.status() == StatusCode::TOO_MANY_REQUESTS;
+        let status = answer.status();
+        let is_away = is_outage(status) || status == StatusCode::TOO_MANY_REQUESTS;
+        if (is_away || status == StatusCode::NOT_FOUND)
+            && !self.may_precede_push(&asked.client, request)
+            && let Some(kept) = Box::pin(self.kept_manifest(&asked.client, name, status)).await
+            && accepts(&request.headers, &kept.media_type)
+        {
+            return self.stale(&asked.client, kept);
+        }
         if is_away
             && !self.may_stand_in(name)
             && self.admissions.holds_offline(&asked.client, &self.config.offline)
@@ -81,6 +90,7 @@ impl Mirror {
             self.admit(client);
             self.admissions.note_sizes(client, &passed.body);
             self.manifests.keep(client, name, &request.method, &passed);
+            self.keep_manifest(client, &passed.body);
             // Only now: a HEAD that fails as the GET does says nothing about the registry.
             if lacks_head {
                 self.manifests.note_lack_of_head(client);
@@ -126,6 +136,7 @@ impl Mirror {
         };
         self.admit(client);
         self.admissions.note_sizes(client, &body);
+        self.keep_manifest(client, &body);
         Ok(Revalidation::Confirmed(pass_back(PassedOn { body: body.into(), ..passed }, asked, request)))
     }
 
@@ -138,7 +149,12 @@ impl Mirror {
             (CONTENT_LENGTH, manifest.length.into()),
             (AGE, manifest.given.elapsed().as_secs().into()),
             (HeaderName::from_static("cache-status"), value("d7y; hit; detail=offline")),
-            (WARNING, value("299 - \"d7y: the registry is unreachable; this is a cached response\"")),
+            (
+                WARNING,
+                value(
+                    "299 - \"d7y: the registry is unreachable or has deleted the image; this is a cached response\"",
+                ),
+            ),
         ];
         whole(StatusCode::OK, HeaderMap::from_iter(headers), manifest.body.unwrap_or_default())
     }

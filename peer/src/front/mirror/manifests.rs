@@ -140,7 +140,7 @@ fn key(client: &Client, name: &str) -> (String, String, String) {
 }
 
 /// RFC 9110, section 12.5.1, without weights.
-fn accepts(asked: &HeaderMap, media_type: &str) -> bool {
+pub fn accepts(asked: &HeaderMap, media_type: &str) -> bool {
     let ranges = web::list(asked, ACCEPT);
     let mut types = ranges.iter().filter_map(|range| range.split(';').next()).map(str::trim);
     ranges.is_empty() || types.any(|one| one == "*/*" || one.eq_ignore_ascii_case(media_type))
