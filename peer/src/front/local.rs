@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::front::answers::{done, done_or_refused, invalid, refuse};
 use crate::front::fd_store::FdStore;
-use crate::front::{get, holds, images, tasks};
+use crate::front::{get, holds, images, outage, tasks};
 use crate::services::Services;
 use d7y_peer_engine::Asker;
 use d7y_peer_engine::access::cached::Cached;
@@ -76,6 +76,10 @@ impl Handler for LocalService {
                 images::take_blob(&self.services, offer, descriptor).await
             }
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
+            Some(request::Kind::KeepImage(image)) => outage::keep_image(&self.services, image),
+            Some(request::Kind::RecallImage(pull)) => {
+                Box::pin(outage::recall_image(&self.services, pull)).await
+            }
             Some(request::Kind::GetFile(wanted)) => get::get(&self.services, wanted, Requester::Owner).await,
             Some(request::Kind::ReadFile(read)) => get::read(&self.services, read, Requester::Owner).await,
             Some(request::Kind::OfferStarts(_)) => {

@@ -2,13 +2,80 @@
 
 use std::time::Duration;
 
-use d7y_origin::image::{ImageName, Version};
+use d7y_origin::image::{ImageName, Outline, Version};
 use d7y_origin::{Origin, PassthroughRequest};
+use d7y_peer_client::Answer;
+use d7y_peer_engine::access::logins::login_of;
 use d7y_peer_engine::documents::age_of;
-use d7y_proto::local::KeptDocument;
+use d7y_proto::local::{KeepImage, KeptDocument, PutLogin, Reason, RecalledImage, response};
 use http::StatusCode;
 
+use crate::front::answers::{done, invalid};
+use crate::front::web::value;
 use crate::services::Services;
+
+/// The most documents of one image: a config, a manifest and four levels of indexes.
+const MAX_DOCUMENTS: usize = 6;
+const MALFORMED: &str = "the image's name is malformed";
+
+pub fn keep_image(services: &Services, image: KeepImage) -> Answer {
+    let Ok(name) = image.image.parse::<ImageName>() else { return invalid(MALFORMED) };
+    let documents = services.engine.documents.clone();
+    let keep = async move { documents.keep_image(&name, image.documents, image.had_login).await };
+    services.tasks.background("keep an image's documents", keep);
+    done()
+}
+
+/// Answers for a pull that has failed. containerd's error does not tell a refusal from an outage, so this asks the registry once
+/// with the pull's login.
+pub async fn recall_image(services: &Services, pull: PutLogin) -> Answer {
+    let Ok(name) = pull.image.parse::<ImageName>() else { return invalid(MALFORMED) };
+    let Some((image, is_public)) = documents_of(services, &name).await else {
+        let problem = "no peer has a manifest and a config of the image that this node may use";
+        return Answer::failure(Reason::NotFound, problem);
+    };
+    let caller = services.origin.for_visitor(&name.registry, login_of(pull)).hurried();
+    let (path, accept) = (format!("manifests/{}", name.version), vec![value(&image.media_type)]);
+    let question = PassthroughRequest { path, query: None, accept, head: true };
+    let asking = Box::pin(caller.pass_on(&name.registry, &name.repository, &question));
+    let heard = tokio::time::timeout(services.offline.after.get(), asking).await;
+    let is_unavailable = match heard.map(|passed| passed.map(|passed| passed.status)) {
+        Err(_) => !caller.budgets().holds_requests_back(),
+        Ok(Err(error)) => error.is_transient(),
+        Ok(Ok(StatusCode::NOT_FOUND)) => is_deleted(&caller, &name, is_public).await,
+        // A caller can bring about a 429, for example with wrong passwords.
+        Ok(Ok(status)) => is_outage(status) || (is_public && status == StatusCode::TOO_MANY_REQUESTS),
+    };
+    if !is_unavailable {
+        return Answer::failure(Reason::NotFound, "the registry is not down, and has not deleted the image");
+    }
+    services.metrics.offline_answers.inc();
+    Answer::of(response::Kind::RecalledImage(image))
+}
+
+/// The documents from a name to its config for this host's platform, and whether they all are public.
+async fn documents_of(services: &Services, name: &ImageName) -> Option<(RecalledImage, bool)> {
+    if services.engine.access.blocklist().has_repository(&name.registry, &name.repository) {
+        return None;
+    }
+    let (mut name, mut image, mut is_public, mut is_config) =
+        (name.clone(), RecalledImage::default(), true, false);
+    for _ in 0..MAX_DOCUMENTS {
+        let found = find(services, &name).await?;
+        let outline = Outline::of(&found.body);
+        is_public &= found.is_public;
+        image.documents.push(found.body);
+        if is_config {
+            return Some((image, is_public));
+        }
+        let Outline { media_type, entry, config, .. } = outline?;
+        if image.media_type.is_empty() {
+            image.media_type = media_type;
+        }
+        (name.version, is_config) = (Version::Digest(entry.or(config)?), config.is_some());
+    }
+    None
+}
 
 /// A kept document that the settings allow to stand in for the registry's.
 pub async fn find(services: &Services, name: &ImageName) -> Option<KeptDocument> {

@@ -51,7 +51,7 @@ const PEER_DEADLINE: Duration = Duration::from_secs(5);
 /// The free space that a blob leaves on containerd's disk if a user waits for it.
 const KEEP_FREE_BYTES: u64 = 64 << 20;
 /// A manifest keeps the blob that a label of this name and the layer's number names.
-const LAYER_LABEL: &str = "containerd.io/gc.ref.content.l.";
+pub(crate) const LAYER_LABEL: &str = "containerd.io/gc.ref.content.l.";
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobsError {

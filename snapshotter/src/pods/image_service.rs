@@ -4,7 +4,7 @@
 //! nothing of them. A kubelet that asks here (`imageServiceEndpoint`) lets this node's peer read private layers with the same
 //! login. All calls go on to containerd as they came, whatever they are; an image whose start was denied is asked for under a name that
 //! no image has, so that the kubelet pulls it. The answer to `ImageFsInfo` is raised to include the peer's store. The [`Gate`] may delay
-//! the answers about a pod's image, and a [`Withheld`] image is reported as absent.
+//! the answers about a pod's image, and a [`Withheld`] image is reported as absent. [`KeptImages`] may complete a pull that has failed.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -13,6 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_chassis::Tasks;
 use d7y_peer_client::LocalClient;
 use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::{
@@ -25,12 +26,14 @@ use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::header::CONTENT_TYPE;
+use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tonic::server::NamedService;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
 use super::gate::{Gate, Incomplete, SEEN};
+use super::outage::KeptImages;
 use super::withheld::Withheld;
 use crate::container::denied::Denied;
 use crate::meta::{Filters, Store};
@@ -62,15 +65,18 @@ pub struct ImageService {
     store: Arc<Store>,
     gate: Gate,
     withheld: Arc<Withheld>,
+    kept: Arc<KeptImages>,
+    tasks: Tasks,
 }
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: PathBuf, parts: &Parts<'_>, denied: Arc<Denied>) -> Self {
-        let Parts { config, peer, store, starts, .. } = parts.clone();
+        let Parts { config, peer, store, starts, tasks, .. } = parts.clone();
+        let kept = Arc::new(KeptImages::new(socket.clone(), peer.clone()));
         let (containerd, withheld) = (containerd(socket), Arc::new(Withheld::open(&config.root_directory)));
         let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store), starts);
-        Self { containerd, peer, denied, store, gate, withheld }
+        Self { containerd, peer, denied, store, gate, withheld, kept, tasks }
     }
 
     async fn answer(self, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -94,6 +100,7 @@ impl ImageService {
         let PullImageRequest { image, auth } = message_of(request.body()).unwrap_or_default();
         // A pull must not take an image away from the pods that could use it before.
         let earlier = if auth.is_some() { Some(self.image_ids().await) } else { None };
+        let login = login_of(request.body());
         let (response, mut id) = (self.pass_on(request.map(body_of)).await?, None);
         let response = map_message(response, |body| {
             // The reply's only field is the image's id.
@@ -101,7 +108,18 @@ impl ImageService {
             body
         });
         let response = response.await?;
-        let Some((image, id)) = image.zip(id) else { return Ok(response) };
+        let Some(image) = image else { return Ok(response) };
+        let (response, id) = match id {
+            Some(id) => {
+                self.keep(image.image.clone(), id, login.is_some());
+                (response, id)
+            }
+            None if is_error(&response) => match self.restore(&image.image, login).await {
+                Some(id) => (success(&id.to_string()), id),
+                None => return Ok(response),
+            },
+            None => return Ok(response),
+        };
         // This comes before the wait, which also ends if the kubelet cancels the call or the snapshotter dies.
         if earlier.is_some_and(|earlier| !earlier.contains(&id)) {
             self.withheld.add(id);
@@ -114,6 +132,29 @@ impl ImageService {
         }
         self.withheld.remove(id);
         Ok(response)
+    }
+
+    fn keep(&self, image: String, id: Sha256Digest, had_login: bool) {
+        let kept = Arc::clone(&self.kept);
+        self.tasks.background("keep an image's documents", async move {
+            if let Err(error) = kept.keep(&image, id, had_login).await {
+                tracing::warn!(image, "failed to keep the image's manifest for a registry outage: {error:#}");
+            }
+        });
+    }
+
+    /// Returns `None` if the kubelet is to get containerd's error.
+    async fn restore(&self, image: &str, login: Option<PutLogin>) -> Option<Sha256Digest> {
+        let pull = PutLogin { image: image.to_owned(), ..login.unwrap_or_default() };
+        let restored = Box::pin(self.kept.restore(pull)).await;
+        match &restored {
+            Ok(_) => tracing::warn!(
+                image,
+                "the registry is down or has deleted the image; using the cluster's copy"
+            ),
+            Err(error) => tracing::info!(image, "the cluster's copy cannot replace a failed pull: {error:#}"),
+        }
+        restored.ok()
     }
 
     async fn status(&self, mut request: Request<Bytes>) -> Result<Response<Body>, Status> {
@@ -226,6 +267,15 @@ async fn map_message(
     let body = Full::new(change(body.to_bytes()));
     head.headers.remove("content-length");
     Ok(Response::from_parts(head, Body::new(body.with_trailers(std::future::ready(trailers)))))
+}
+
+fn success(message: &impl Message) -> Response<Body> {
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from_static("0"));
+    let trailers = std::future::ready(Some(Ok::<_, Infallible>(trailers)));
+    let mut response = Response::new(Body::new(Full::new(framed(message)).with_trailers(trailers)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
 }
 
 /// An error has its status in the headers.

@@ -84,6 +84,13 @@ pub(super) fn diff_ids(blob: &[u8]) -> Option<Vec<Sha256Digest>> {
     Some(diff_ids)
 }
 
+/// The digest and the chain id of each layer of an image, bottom first.
+pub fn chained_layers(manifest: &[u8], config: &[u8]) -> Option<Vec<(Sha256Digest, Sha256Digest)>> {
+    let Document::Manifest(manifest) = Document::parse(manifest) else { return None };
+    let diff_ids = diff_ids(config).filter(|ids| ids.len() == manifest.layers.len())?;
+    Some(manifest.layers.iter().map(|layer| layer.digest).zip(super::chain_ids(&diff_ids)).collect())
+}
+
 impl Manifest {
     /// None when a digest is no SHA-256.
     fn of(manifest: ImageManifest) -> Option<Self> {

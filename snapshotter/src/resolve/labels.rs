@@ -5,8 +5,8 @@ use crate::meta::Labels;
 /// The label that asks for a remote snapshot; its value is the chain id.
 pub const SNAPSHOT_REF: &str = "containerd.io/snapshot.ref";
 
-const CRI_REFERENCE: &str = "containerd.io/snapshot/cri.image-ref";
-const CRI_MANIFEST: &str = "containerd.io/snapshot/cri.manifest-digest";
+pub const CRI_REFERENCE: &str = "containerd.io/snapshot/cri.image-ref";
+pub const CRI_MANIFEST: &str = "containerd.io/snapshot/cri.manifest-digest";
 const CRI_LAYER: &str = "containerd.io/snapshot/cri.layer-digest";
 const STARGZ_REFERENCE: &str = "containerd.io/snapshot/remote/stargz.reference";
 const STARGZ_LAYER: &str = "containerd.io/snapshot/remote/stargz.digest";

@@ -12,10 +12,13 @@ mod labels;
 mod resolver;
 
 pub use chain::chain_ids;
+pub(crate) use chain::sha256;
 pub use content::{BlobInfo, ContainerdContent, Content, ContentError};
 pub(crate) use content::{containerd, in_namespace};
+pub(crate) use documents::chained_layers;
 #[cfg(feature = "fuzzing")]
 pub use documents::exercise as exercise_document;
+pub(crate) use labels::{CRI_MANIFEST, CRI_REFERENCE};
 pub use labels::{Hints, SNAPSHOT_REF, namespace_of, split_reference};
-pub(crate) use resolver::SOURCE_LABEL;
+pub(crate) use resolver::{CONFIG_LABEL, MANIFEST_LABEL, MAX_DOCUMENT_BYTES, SOURCE_LABEL, UNPACKED_LABEL};
 pub use resolver::{Claimants, Image, Resolver, Source, Unresolved};

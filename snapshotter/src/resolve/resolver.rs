@@ -13,19 +13,19 @@ use crate::resolve::documents::{Document, LayerBlob, MAX_LAYERS, Manifest, diff_
 use crate::resolve::labels::{Hints, split_reference};
 
 /// Larger blobs are neither manifests nor configs (the limit of registries and of containerd), in bytes.
-const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
+pub const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 /// Documents remembered; a manifest and a config per image.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
 /// Blobs that one search looks at, the most recent first.
 const MAX_SEARCHED: usize = 4096;
 /// containerd labels manifests with the blobs that they keep alive.
-const CONFIG_LABEL: &str = "containerd.io/gc.ref.content.config";
+pub const CONFIG_LABEL: &str = "containerd.io/gc.ref.content.config";
 /// Which registry and repositories a blob came from: `containerd.io/distribution.source.<registry>=<repository>,..`.
 pub const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
 /// The beginning of the labels in which an index names its manifests.
-const MANIFEST_LABEL: &str = "containerd.io/gc.ref.content.m.";
+pub const MANIFEST_LABEL: &str = "containerd.io/gc.ref.content.m.";
 /// The beginning of the label that a config has once its image is unpacked, with the name of the snapshotter.
-const UNPACKED_LABEL: &str = "containerd.io/gc.ref.snapshot.";
+pub const UNPACKED_LABEL: &str = "containerd.io/gc.ref.snapshot.";
 /// Sources that are tried: each costs a pull a refusal.
 const MAX_SOURCES: usize = 4;
 

@@ -36,6 +36,7 @@ mod mirror;
 mod models;
 mod monitoring;
 mod origins;
+mod outage;
 mod preheat;
 mod published;
 mod registries;

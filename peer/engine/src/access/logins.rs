@@ -142,6 +142,11 @@ impl Logins {
     }
 }
 
+/// The login of a pull, unless it is empty, malformed or for another host.
+pub fn login_of(pull: PutLogin) -> Option<Login> {
+    Known::of(pull).map(|known| known.login())
+}
+
 fn seal(key: &LessSafeKey, known: &[Known]) -> Vec<u8> {
     let nonce: [u8; NONCE_LEN] = rand::rng().random();
     let mut text = serde_json::to_vec(known).expect("a list of texts is plain data");

@@ -73,6 +73,23 @@ impl LocalClient {
         stream.map_err(ClientError::Descriptor)
     }
 
+    /// Has the peer keep the documents of a pulled image for an outage of its registry.
+    pub async fn keep_image(&self, image: local::KeepImage, deadline: Duration) -> Result<(), ClientError> {
+        self.done(request::Kind::KeepImage(image), deadline).await
+    }
+
+    /// The kept documents of an image whose pull has failed, if its registry is down or has deleted it.
+    pub async fn recall_image(
+        &self,
+        pull: local::PutLogin,
+        deadline: Duration,
+    ) -> Result<local::RecalledImage, ClientError> {
+        match self.kind(request::Kind::RecallImage(pull), deadline).await? {
+            response::Kind::RecalledImage(image) => Ok(image),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
     /// Has the peer complete a layer from a file that holds its blob.
     pub async fn offer_blob(
         &self,
