@@ -110,6 +110,7 @@ impl Wanted {
             pin_until: request.pin_until,
             keep_seconds: request.keep_seconds,
             wants_blobs: request.wants_blobs,
+            documents_handle: request.documents_handle,
         };
         Ok(Self { image, scope, peers, grant, order })
     }

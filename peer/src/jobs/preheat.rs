@@ -9,8 +9,11 @@ use std::time::Duration;
 
 use d7y_identity::Identity;
 use d7y_origin::PullToken;
+use d7y_origin::image::ImageName;
 use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
+use d7y_proto::manager::DocumentsRequest;
+use d7y_proto::manager::documents_client::DocumentsClient;
 use d7y_proto::scheduler::{
     Answer, Check, PeerMessage, Preheat, PullGrant, Query, Removal, peer_message, query,
 };
@@ -132,9 +135,13 @@ impl Preheater {
 
     async fn carry_out(&self, job: &Arc<Job>, hold: Hold) {
         let mut fetch = Fetch::new(&self.services, &self.holdings, job, &hold);
+        let mut lacks_documents = !job.order.documents_handle.is_empty();
         let passes = async {
             loop {
                 fetch.pass().await;
+                if job.has_finished() && std::mem::take(&mut lacks_documents) {
+                    self.keep_documents(&job.order);
+                }
                 tokio::select! {
                     biased;
                     end = job.ended() => return end.succeeded,
@@ -160,6 +167,27 @@ impl Preheater {
                 tracing::warn!(job = job.order.job, %error, "failed to keep preheated content; it is ordinary cache now");
             }
         }
+    }
+
+    /// Keeps the image's manifest and config for an outage. It follows the layers, which tell whether the image is public.
+    fn keep_documents(&self, order: &Preheat) {
+        let (manager, identity) = (self.manager.clone(), self.identity.clone());
+        let (request, had_login) =
+            (DocumentsRequest { handle: order.documents_handle.clone() }, order.granted);
+        let (job, documents) = (order.job.clone(), self.services.engine.documents.clone());
+        let keep = async move {
+            let channel =
+                d7y_manager_client::connect(&manager, &identity).await.map_err(anyhow::Error::msg)?;
+            let image = DocumentsClient::new(channel).get(request).await?.into_inner();
+            let name: ImageName = image.image.parse()?;
+            documents.keep_image(&name, image.documents, had_login).await;
+            anyhow::Ok(())
+        };
+        self.services.tasks.background("keep an image's documents", async move {
+            if let Err(error) = Box::pin(keep).await {
+                tracing::warn!(job, "failed to keep the image's manifest for a registry outage: {error:#}");
+            }
+        });
     }
 
     /// Answers in the background, so that a slow disk does not delay the orders.

@@ -1,5 +1,6 @@
 //! The kubelet's pulls while the registry is down or has deleted the image.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -36,7 +37,7 @@ fn starts_by_digest(lab: &Lab, containerd: Containerd) -> Result<()> {
     let first = cluster.node(lab, "first", UNLIMITED, &extra)?;
     let second = cluster.node(lab, "second", UNLIMITED, &extra)?;
     pull(&first, &tagged, false)?;
-    wait_until("the seed has the manifest and the config", || Ok(documents(&cluster.seed.store()) == 2))?;
+    wait_until("the seed has the manifest and the config", || Ok(documents(cluster.seed.store()) == 2))?;
     for (status, wanted) in [(401, &pinned), (403, &pinned), (503, &tagged)] {
         answer_with(&cluster, status)?;
         ensure!(pull(&second, wanted, false).is_err(), "{} was pulled after {status}", wanted.reference);
@@ -59,14 +60,14 @@ fn a_private_image_is_restored_only_on_a_node_with_a_proof() -> Result<()> {
         let pinned = by_digest(&tagged, &data)?;
         cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
         pull(&first, &pinned, true)?;
-        wait_until("the node has the manifest and the config", || Ok(documents(&first.peer.store()) == 2))?;
+        wait_until("the node has the manifest and the config", || Ok(documents(first.peer.store()) == 2))?;
         ensure!(pull(&first, &pinned, false).is_err(), "a refusal was taken for an outage");
         answer_with(&cluster, 404)?;
         ensure!(pull(&first, &pinned, false).is_err(), "a hidden repository was taken for a deleted image");
         answer_with(&cluster, 503)?;
         pull(&first, &pinned, true)?;
         ensure!(pull(&second, &pinned, true).is_err(), "a node without a proof got the image");
-        ensure!(documents(&second.peer.store()) + documents(&cluster.seed.store()) == 0);
+        ensure!(documents(second.peer.store()) + documents(cluster.seed.store()) == 0);
         Ok(())
     })
 }
@@ -80,7 +81,7 @@ fn a_preheated_image_is_pulled_without_its_registry() -> Result<()> {
         let manager = cluster.manager.as_ref().context("a cluster with a manager")?;
         output(&mut manager.preheat(&lab.places, &tagged.reference)?)?;
         for store in [warm.peer.store(), cluster.seed.store()] {
-            wait_until("the peer has the manifest and the config", || Ok(documents(&store) == 2))?;
+            wait_until("the peer has the manifest and the config", || Ok(documents(store) == 2))?;
         }
         let new = node(&cluster, lab, "new", &[], &[])?;
         cluster.registry.daemon.kill()?;
@@ -120,7 +121,7 @@ fn answer_with(cluster: &Cluster, status: u16) -> Result<()> {
     Ok(())
 }
 
-fn documents(store: &std::path::Path) -> usize {
+fn documents(store: &Path) -> usize {
     let names = std::fs::read_dir(store.join("traces")).into_iter().flatten().flatten();
     let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| name.starts_with("document-") && !name.contains('.')).count()

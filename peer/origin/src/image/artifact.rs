@@ -60,6 +60,7 @@ impl Origin {
             layers: files.filter(|file| file.size > 0).collect(),
             other_blobs: 0,
             annotations: HashMap::new(),
+            documents: Vec::new(),
         })
     }
 

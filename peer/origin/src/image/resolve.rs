@@ -29,6 +29,8 @@ pub(super) struct PlatformManifest {
     pub manifest: Manifest,
     /// Present if it had to be read for its platform.
     config: Option<Vec<u8>>,
+    /// The indexes that lead to it, and then itself.
+    bodies: Vec<Vec<u8>>,
 }
 
 /// The image that a name referred to when it was resolved.
@@ -46,6 +48,8 @@ pub struct Image {
     pub other_blobs: usize,
     /// Of the manifest.
     pub annotations: HashMap<String, String>,
+    /// The indexes, the manifest and the config, as the registry has sent them. Empty for an artifact.
+    pub documents: Vec<Vec<u8>>,
 }
 
 /// The reason that an image's layers cannot be listed. Fit to be shown to whoever named the image.
@@ -72,7 +76,7 @@ impl Origin {
     /// A refusal by the registry, or a fault of the image.
     pub async fn image(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
-        let PlatformManifest { root, digest, manifest, config: config_text } =
+        let PlatformManifest { root, digest, manifest, config: config_text, mut bodies } =
             self.find(name, platform).await?;
         let Manifest { config, mut layers, annotations } = manifest;
         let config = match config_text {
@@ -95,7 +99,8 @@ impl Origin {
         });
         let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
-        Ok(Image { root, manifest: digest, built_for, layers, other_blobs, annotations })
+        bodies.push(config);
+        Ok(Image { root, manifest: digest, built_for, layers, other_blobs, annotations, documents: bodies })
     }
 
     /// The config of an image that was found under this name, whatever the name means by now.
@@ -117,14 +122,16 @@ impl Origin {
     ) -> Result<PlatformManifest, ImageError> {
         let mut next = vec![Candidate { version: name.version.clone(), depth: 0, platform_is_known: true }];
         let mut known = String::new();
-        let (mut seen, mut root) = (HashSet::new(), None);
+        let (mut seen, mut root, mut bodies) = (HashSet::new(), None, Vec::new());
         for _ in 0..MAX_DOCUMENTS {
             let Some(candidate) = next.pop() else { break };
-            let (digest, document) = self.document(name, &candidate.version).await?;
+            let (digest, document, body) = self.document(name, &candidate.version).await?;
             let root = *root.get_or_insert(digest);
             if !seen.insert(digest) {
                 continue;
             }
+            bodies.truncate(candidate.depth as usize);
+            bodies.push(body);
             match document {
                 Document::Index(entries) => {
                     if known.is_empty() {
@@ -139,12 +146,12 @@ impl Origin {
                     }));
                 }
                 Document::Manifest(manifest) if candidate.platform_is_known => {
-                    return Ok(PlatformManifest { root, digest, manifest, config: None });
+                    return Ok(PlatformManifest { root, digest, manifest, config: None, bodies });
                 }
                 Document::Manifest(manifest) => {
                     let config = self.config(name, &manifest.config).await?;
                     if documents::runs_on(&config, platform) {
-                        return Ok(PlatformManifest { root, digest, manifest, config: Some(config) });
+                        return Ok(PlatformManifest { root, digest, manifest, config: Some(config), bodies });
                     }
                 }
             }
@@ -156,7 +163,7 @@ impl Origin {
         &self,
         name: &ImageName,
         version: &Version,
-    ) -> Result<(Sha256Digest, Document), ImageError> {
+    ) -> Result<(Sha256Digest, Document, Vec<u8>), ImageError> {
         self.until_sound(|| self.document_once(name, version)).await
     }
 
@@ -181,7 +188,7 @@ impl Origin {
         &self,
         name: &ImageName,
         version: &Version,
-    ) -> Result<(Sha256Digest, Document), ImageError> {
+    ) -> Result<(Sha256Digest, Document, Vec<u8>), ImageError> {
         let document = "manifest";
         let (registry, repository) = (name.registry.as_str(), name.repository.as_str());
         let read = match self.unchanged_manifest(name, version).await {
@@ -200,8 +207,8 @@ impl Origin {
         }
         let malformed = || ImageError::Malformed { image: name.to_string(), document };
         let parsed = Document::parse(&bytes).ok_or_else(malformed)?;
-        self.remember_manifest(name, version, digest, bytes);
-        Ok((digest, parsed))
+        self.remember_manifest(name, version, digest, bytes.clone());
+        Ok((digest, parsed, bytes))
     }
 
     async fn config(&self, name: &ImageName, config: &Descriptor) -> Result<Vec<u8>, ImageError> {

@@ -54,7 +54,7 @@ impl Origin {
     async fn find_ztoc(&self, layer: &LayerRef, index: Sha256Digest) -> Result<Option<Vec<u8>>, ImageError> {
         let LayerRef { registry, repository, digest, .. } = layer.clone();
         let name = ImageName { registry, repository, version: Version::Digest(index) };
-        let (_, Document::Manifest(index)) = self.document(&name, &name.version).await? else {
+        let (_, Document::Manifest(index), _) = self.document(&name, &name.version).await? else {
             return Ok(None);
         };
         let is_its = |blob: &&Descriptor| {
