@@ -52,6 +52,7 @@ pub use d7y_manager_db::Timestamp;
 use d7y_manager_db::{Database, DbError, Location};
 use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
+use d7y_proto::manager::documents_server::DocumentsServer;
 use d7y_proto::manager::hosts_server::HostsServer;
 use d7y_proto::manager::manager_server::ManagerServer;
 use d7y_proto::manager::registries_server::RegistriesServer;
@@ -143,6 +144,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     identity.register(&mut registry);
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {
+        documents: preheat::KnownDocuments::default(),
         issuing: Issuing::new(config.hosts.certificate_life.get(), identity.clone(), clock.clone()),
         kubernetes,
         clock,
@@ -226,6 +228,8 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let registries =
         RegistriesServer::new(preheat::Registries::new(manager.clone(), tasks.shutdown().closing()));
     let registries = Gated::new(registries.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
+    let documents = DocumentsServer::new(preheat::Documents(manager.clone()));
+    let documents = Gated::new(documents.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
     let members = Members::new(manager, tasks.clone());
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let allowance = Allowance::default();
@@ -242,6 +246,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
         .add_service(allowance.count(hosts, Long::RequestsOf(Component::Manager)))
         .add_service(allowance.count(warm_ups, Long::RequestsOf(Component::Manager)))
         .add_service(allowance.count(registries, Long::RequestsOf(Component::Manager)))
+        .add_service(allowance.count(documents, Long::RequestsOf(Component::Manager)))
         .serve_with_incoming_shutdown(incoming, closing.cancelled_owned());
     tasks.spawn("grpc server", OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }

@@ -40,6 +40,7 @@ pub(crate) struct Manager {
     pub pulse: Pulse,
     pub vault: Vault,
     pub origin: Origin,
+    pub documents: crate::preheat::KnownDocuments,
     /// As at the start.
     pub config: Config,
     pub metrics: Metrics,

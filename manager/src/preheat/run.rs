@@ -17,6 +17,7 @@ use d7y_types::Sha256Digest;
 
 use super::access::Access;
 use super::content::JobContent;
+use super::documents::Handle;
 use super::order::{Keyring, Missed, OUT_OF_TIME, Terms, is_removal};
 use super::pending_pods::has_waited_enough;
 use super::place::Seen;
@@ -312,7 +313,10 @@ impl Run {
                 continue;
             };
             match manager.resolve(self.reader(), &self.pinned(image), &platform).await {
-                Ok(found) => self.content.add_image(text, &found),
+                Ok(found) => {
+                    self.content.add_image(text, &found);
+                    manager.documents.add(found);
+                }
                 // A mirror may have copied an index with only some of its manifests.
                 Err(error) if self.terms.args.own_platforms && !error.is_transient() => {
                     failures.push((text, error));
@@ -331,6 +335,14 @@ impl Run {
             self.content.lacks(platform, error.sentence());
         }
         Ok(Ok(()))
+    }
+
+    /// The handle with which peers get a variant's documents. `None` for files.
+    fn documents_handle(&self, manager: &Manager, variant: usize) -> Option<Vec<u8>> {
+        let (image, variant) = (self.terms.args.image()?.to_string(), self.content.variants().get(variant)?);
+        let (root, manifest) = (self.content.resolution().root?, variant.manifest.parse().ok()?);
+        let platform = variant.platforms.first().cloned();
+        Handle { reader: self.reader(), image, root, manifest, platform }.seal(manager)
     }
 
     /// The image by the digest that its name had first.

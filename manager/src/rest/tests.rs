@@ -56,6 +56,7 @@ impl Api {
         let mut config = crate::Config::default();
         config.peers.forget_after = d7y_chassis::HumanDuration::from_secs(3600);
         let manager = Manager {
+            documents: crate::preheat::KnownDocuments::default(),
             kubernetes: None,
             issuing: crate::issuing::Issuing::new(
                 Duration::from_secs(3600),

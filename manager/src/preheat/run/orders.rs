@@ -35,8 +35,9 @@ impl Run {
         }
         let mut has_moved = false;
         for ((scheduler, variant), peers) in groups {
-            let (order, key) =
+            let (mut order, key) =
                 (self.order(view, cluster.id, variant, peers.clone()), (scheduler.to_owned(), variant));
+            order.request.documents_handle = self.documents_handle(manager, variant).unwrap_or_default();
             let seen = self.seen.get(&key).cloned().unwrap_or_default();
             match schedulers.place(scheduler, order, &self.placed, seen).await {
                 Ok(report) => {
