@@ -21,8 +21,6 @@ pub(super) struct Access {
     /// With its end. None where peers need nothing.
     grant: Option<(wire::PullGrant, Instant)>,
     is_known: bool,
-    /// The peers can get only redirects, because the login is that of a node and gives no token.
-    needs_redirects: bool,
     /// Never, when nothing ends.
     renew_at: Option<Instant>,
 }
@@ -42,11 +40,8 @@ impl Access {
         if self.is_known && self.renew_at.is_none_or(|at| Instant::now() < at) {
             return Ok(());
         }
-        let access = match manager.pull_access(reader, image, manifest).await {
-            Ok((access, origin)) => {
-                self.needs_redirects = access == PullAccess::Password && origin.is_delegated();
-                access
-            }
+        let (access, origin) = match manager.pull_access(reader, image, manifest, true).await {
+            Ok(found) => found,
             Err(error) if error.is_transient() && self.grant().is_some() => {
                 self.renew_at = Some(Instant::now() + RETRY_AFTER);
                 return Ok(());
@@ -66,10 +61,11 @@ impl Access {
                 Some(token.life())
             }
             PullAccess::Password => {
-                let ends = manager.clock.steady().plus(MAX_LIFE).0;
-                let sealed = Grant { reader, registry, repository, manifest, clusters, ends }.seal(manager);
-                (grant.authorization, grant.manager_grant) =
-                    ("Bearer ".to_owned(), sealed.unwrap_or_default());
+                let (ends, is_of_node) = (manager.clock.steady().plus(MAX_LIFE).0, origin.is_delegated());
+                let right = Grant { reader, registry, repository, manifest, clusters, ends, is_of_node };
+                grant.manager_grant = right.seal(manager).unwrap_or_default();
+                grant.authorization = "Bearer ".to_owned();
+                grant.is_of_node = is_of_node;
                 Some(MAX_LIFE)
             }
         };
@@ -82,7 +78,7 @@ impl Access {
     pub fn remark(&self) -> Option<String> {
         let advice = "only a node has a login for this image, which serves other peers only if the registry redirects to storage; \
                       name a pull secret in the chart's value pullSecrets";
-        self.needs_redirects.then(|| advice.to_owned())
+        self.grant.as_ref().filter(|(grant, _)| grant.is_of_node).map(|_| advice.to_owned())
     }
 
     /// The grant, while it lives.

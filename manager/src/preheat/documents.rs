@@ -45,6 +45,7 @@ impl Handle {
 type Bodies = Arc<OnceCell<Vec<Vec<u8>>>>;
 
 /// The documents of recently resolved images, by the digests of their root and their manifest.
+#[derive(Debug)]
 pub(crate) struct KnownDocuments(Mutex<LruCache<[Sha256Digest; 2], Bodies>>);
 
 impl Default for KnownDocuments {
@@ -81,7 +82,7 @@ impl documents_server::Documents for Documents {
         let known = self.0.documents.of(root, manifest);
         let failed = |error: ResolveError| Status::unavailable(error.sentence());
         let documents = known.get_or_try_init(resolve).await.map_err(failed)?.clone();
-        Ok(Response::new(KeepImage { image, documents, had_login: false }))
+        Ok(Response::new(KeepImage { image, documents, login: None }))
     }
 }
 

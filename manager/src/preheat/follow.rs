@@ -1,42 +1,39 @@
 //! Follows the repositories and tags in `followFile`: a seed gets each new release.
 //!
-//! Each entry is a schedule with the cron expression [`CRON`], which the API refuses from users. The entries of one registry are polled
-//! in turn, by the manager that has moved the next time of the first one. `warm_up` gives the newest release to an entry's nodes.
+//! Each entry is a schedule with the cron expression [`CRON`], which the API neither accepts nor shows. It is paused, so that it never
+//! runs with its user's rights, also after a rollback. The entries of one registry are polled in turn, by the manager that has moved the
+//! next time of the first one. `warm_up` gives the newest release to an entry's nodes.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use d7y_manager_core::{Labels, Selector};
 use d7y_manager_db::entity::{job, schedule};
 use d7y_manager_db::{DbError, JobState, Timestamp};
-use d7y_origin::image::ImageName;
 use d7y_types::Content;
 use futures_util::future::try_join_all;
-use futures_util::stream::{self, StreamExt};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::order::{Keyring, Unwished, Wish};
 use super::request::PreheatArgs;
-use super::schedules::LOOK_EVERY;
-use super::tags::{self, Followed, LISTING_TIMEOUT, Pace, ScheduleArgs};
+use super::schedules::malformed;
+use super::tags::{self, Followed, Pace, ScheduleArgs};
 use super::warm_up::{NOBODY, TIMEOUT};
 use crate::auth::reach::Reach;
-use crate::channels::log_failure;
 use crate::manager::Manager;
 
-pub(super) const CRON: &str = "every 20s";
-const POLL_EVERY: Duration = Duration::from_secs(20);
+pub(crate) const CRON: &str = "every 20s";
+pub(super) const POLL_EVERY: Duration = Duration::from_secs(20);
 /// The least time between two requests to one registry.
 const REQUEST_GAP: Duration = Duration::from_secs(1);
 /// At one request a second, a round ends well within a minute.
-const MAX_ENTRIES: usize = 32;
+pub(super) const MAX_ENTRIES: usize = 32;
 /// Covers one entry's poll and its Event. A manager that is killed stops a registry's polls for this long.
 const LEASE: Duration = Duration::from_secs(90);
-/// An unchanged list is applied this rarely, because replicas see a changed file at different times.
-const APPLY_EVERY: Duration = Duration::from_secs(120);
 /// The longest `Retry-After` that is obeyed.
 const MAX_PAUSE: Duration = DAY;
 /// The new tags that one poll preheats. Lower ones are skipped.
@@ -58,17 +55,22 @@ enum Entry {
 }
 
 impl Manager {
-    /// Runs for as long as the manager does. The looks overlap, so that a silent registry delays no other.
-    pub(super) async fn keep_following(&self) {
-        let looks = stream::repeat(()).then(|()| tokio::time::sleep(LOOK_EVERY));
-        let polls = looks.for_each_concurrent(MAX_ENTRIES + 1, |()| async move {
-            if let Some(max_bytes) = self.follow_budget()
-                && let Err(error) = self.poll_followed(self.clock.wall(), max_bytes).await
-            {
-                log_failure("failed to follow the repositories", &error);
+    pub(super) async fn apply_follow_file(&self) -> Result<(), DbError> {
+        match read_list(self.config.follow_file.as_deref()).await {
+            Ok(list) => self.apply_follow_list(list).await,
+            Err(error) => {
+                let message =
+                    format!("The followed repositories are unchanged. Correct the value follow: {error:#}");
+                self.warn(None, "FollowFailed", &message, &message).await;
+                Ok(())
             }
-        });
-        tokio::join!(polls, self.watch_follow_file());
+        }
+    }
+
+    /// Polls nothing while the default cluster has no seed.
+    pub(super) async fn poll_for_seeds(&self) -> Result<(), DbError> {
+        let Some(max_bytes) = self.follow_budget() else { return Ok(()) };
+        self.poll_followed(self.clock.wall(), max_bytes).await
     }
 
     /// Makes the schedules equal to the list.
@@ -87,6 +89,7 @@ impl Manager {
                 user_id: owner.map_or(NOBODY, |user| user.id),
                 cron: CRON.to_owned(),
                 bio: "follow".to_owned(),
+                paused: true,
                 args: json!(args).to_string(),
                 clusters: "[]".to_owned(),
                 timeout_seconds: TIMEOUT.as_secs().cast_signed(),
@@ -105,7 +108,7 @@ impl Manager {
             let registry = stored(&row).args.url.split('/').next().unwrap_or_default().to_owned();
             registries.entry(registry).or_default().push(row);
         }
-        // A time beyond all pauses comes from a wrong clock, or from a release that does not know `CRON`.
+        // A time beyond all pauses comes from a wrong clock.
         let waiting = now.0 + 1..now.plus(2 * MAX_PAUSE).0;
         registries.retain(|_, rows| !waiting.contains(&rows[0].next_at));
         let polls: Vec<_> =
@@ -130,35 +133,14 @@ impl Manager {
                 .peers
                 .iter()
                 .filter(|(_, peer)| peer.labels.as_ref().is_some_and(|it| selector.matches(it)));
-            Some((entry.newest, nodes.map(|(name, _)| name.clone()).collect()))
+            Some((
+                Followed::any(&entry.args.url)?.with_tag(&entry.newest),
+                nodes.map(|(name, _)| name.clone()).collect(),
+            ))
         };
         Ok(entries.into_iter().filter_map(pool).collect())
     }
 
-    async fn watch_follow_file(&self) {
-        let mut applied: Option<(Vec<PreheatArgs>, Instant)> = None;
-        loop {
-            match read_list(self.config.follow_file.as_deref()).await {
-                Ok(list)
-                    if applied
-                        .as_ref()
-                        .is_some_and(|(old, at)| *old == list && at.elapsed() < APPLY_EVERY) => {}
-                Ok(list) => match self.apply_follow_list(list.clone()).await {
-                    Ok(()) => applied = Some((list, Instant::now())),
-                    Err(error) => log_failure("failed to apply followFile", &error),
-                },
-                Err(error) => {
-                    let message = format!(
-                        "The followed repositories are unchanged. Correct the value follow: {error:#}"
-                    );
-                    self.warn(None, "FollowFailed", &message, &message).await;
-                }
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// None while the default cluster has no seed.
     fn follow_budget(&self) -> Option<u64> {
         let surveyed = self.survey.clusters();
         let cluster = surveyed.get(&surveyed.rows.iter().find(|row| row.is_default)?.id)?;
@@ -216,20 +198,18 @@ impl Manager {
         now: Timestamp,
         max_bytes: u64,
     ) -> Result<(), Unwished> {
-        let ScheduleArgs { args, mut known_tags, mut newest } = stored(row);
-        let listed = tokio::time::timeout(LISTING_TIMEOUT, self.releases(&args.url, pace)).await;
-        let listed = listed
-            .unwrap_or_else(|_| Err(format!("no answer within {LISTING_TIMEOUT:?}")))
-            .map_err(Unwished::Conflict)?;
-        let mut new: Vec<_> =
-            listed.iter().filter(|it| !known_tags.contains(&tags::hash(it))).cloned().collect();
+        let mut entry = stored(row);
+        let followed = Followed::any(&entry.args.url).ok_or_else(malformed)?;
+        let mut listed = self.matching_tags(&followed, Keyring::All, pace).await?;
+        listed.sort_by_cached_key(|tag| Reverse(numbers_in(tag)));
         // The first listing has a repository's whole history. Its highest tag may have come while the manager had no database.
-        new.truncate(if known_tags.is_empty() { 1 } else { MAX_TAGS_AT_ONCE });
-        let series = format!("follow {} ", tags::hash(&args.url));
+        let mut new =
+            entry.new_among(&listed, if entry.known_tags.is_empty() { 1 } else { MAX_TAGS_AT_ONCE });
+        let series = format!("follow {} ", tags::hash(&entry.args.url));
         let mut jobs = self.db.jobs_of_series(&series, MAX_JOBS).await?;
-        row.last_job_id = jobs.first().map(|job| job.id);
-        if new.is_empty() && listed.contains(&newest) && is_retry_due(&jobs, now) {
-            new.push(newest.clone());
+        let mut last_job = jobs.first().map_or(0, |job| job.id);
+        if new.is_empty() && listed.contains(&entry.newest) && is_retry_due(&jobs, now) {
+            new.push(entry.newest.clone());
         }
         jobs.retain(|job| job.created_at > now.minus(DAY).0);
         if !new.is_empty() && (jobs.len() as u64 >= MAX_JOBS || self.added_bytes(&jobs).await? > max_bytes) {
@@ -238,39 +218,23 @@ impl Manager {
                  use a narrower pattern or larger seeds"
             )));
         }
-        for url in new.into_iter().rev() {
+        for tag in new.into_iter().rev() {
             let clusters = vec![self.db.default_cluster(now).await?.id];
-            let args = PreheatArgs { url: url.clone(), ..PreheatArgs::default() }
-                .checked()
-                .map_err(Unwished::Conflict)?;
+            let args = PreheatArgs { url: followed.with_tag(&tag), ..PreheatArgs::default() };
+            let args = args.checked().map_err(Unwished::Conflict)?;
             let wish = Wish { clusters, is_kept: false, ..Wish::new(args, "follow".to_owned(), TIMEOUT) };
-            let cause = format!("{series}{}", row.last_job_id.unwrap_or(0));
-            row.last_job_id = self.begin_once(cause, self.plan(NOBODY, &Reach::Whole, wish).await?).await?;
-            newest = url;
+            let job = self.plan(NOBODY, &Reach::Whole, wish).await?;
+            // If another manager was first, its job may be for another tag. The next poll then repeats this one.
+            let Some(job) = self.begin_once(format!("{series}{last_job}"), job).await? else { return Ok(()) };
+            (last_job, entry.newest) = (job, tag);
         }
-        // A listing may be incomplete, so missing tags are forgotten only for lack of space. A plain tag may move back.
-        let hashes: BTreeSet<_> = listed.iter().map(|it| tags::hash(it)).collect();
-        known_tags.extend(hashes.clone());
-        if !args.url.contains('*') || known_tags.len() > tags::MAX_TAGS {
-            known_tags = hashes;
+        // A plain tag may move back to an earlier digest.
+        if !followed.is_pattern() {
+            entry.known_tags.clear();
         }
-        row.args = json!(ScheduleArgs { args, known_tags, newest }).to_string();
+        entry.remember(&listed, &listed);
+        row.args = json!(entry).to_string();
         Ok(())
-    }
-
-    /// The images that an entry means now. Those with the highest numbers in their tags come first.
-    async fn releases(&self, image: &str, pace: &mut Pace) -> Result<Vec<String>, String> {
-        let Some(followed) = Followed::of(image) else {
-            let name = image.parse::<ImageName>().map_err(|error| error.to_string())?;
-            return Ok(vec![format!("{name}@{}", self.digest_of_tag(&name, pace).await?)]);
-        };
-        let mut tags = self.list_tags(&followed, Keyring::All, pace).await?;
-        tags.sort_by_cached_key(|tag| {
-            Vec::<u64>::from_iter(
-                tag.split(|letter: char| !letter.is_ascii_digit()).filter_map(|it| it.parse().ok()),
-            )
-        });
-        Ok(tags.iter().rev().map(|tag| followed.with_tag(tag)).collect())
     }
 
     /// The size of the layers that the jobs have added to those of the oldest one, which is the last.
@@ -289,6 +253,10 @@ impl Manager {
         }
         Ok(bytes)
     }
+}
+
+fn numbers_in(tag: &str) -> Vec<u64> {
+    tag.split(|letter: char| !letter.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect()
 }
 
 /// `jobs` has the newest first.
@@ -319,10 +287,8 @@ impl Entry {
         };
         ensure!(!image.contains('@'), "{image} has a digest, which never changes");
         let has_tag = image.rsplit('/').next().is_some_and(|name| name.contains(':'));
-        let url = match Followed::of(&if has_tag { image.clone() } else { format!("{image}:*") }) {
-            Some(followed) => followed.image(),
-            None => image.parse::<ImageName>()?.to_string(),
-        };
+        let followed = Followed::any(&if has_tag { image.clone() } else { format!("{image}:*") });
+        let url = followed.with_context(|| format!("{image} is not the name of an image"))?.image();
         let selector =
             Vec::from_iter(labels.iter().flatten().map(|(key, value)| format!("{key}={value}"))).join(",");
         selector.parse::<Selector>().map_err(anyhow::Error::msg)?;

@@ -41,6 +41,8 @@ pub(super) struct Grant {
     pub clusters: Vec<String>,
     /// In milliseconds of the replicas' steady clock.
     pub ends: i64,
+    /// A node may make the requests. The peers are told so, because that node can choose the responses.
+    pub is_of_node: bool,
 }
 
 impl Grant {
@@ -83,10 +85,12 @@ impl Registries {
         else {
             return Ok(DelegatedResponse::bare(403, HashMap::new()));
         };
-        let Grant { reader, registry, repository, manifest, .. } = grant;
+        let Grant { reader, registry, repository, manifest, is_of_node, .. } = grant;
         let name = ImageName { registry, repository, version: Version::Digest(manifest) };
         let known = self.origins.lock().get_or_insert(sealed, Arc::default).clone();
-        let find = || async { self.app.pull_access(reader, &name, manifest).await.map(|(_, origin)| origin) };
+        let find = || async {
+            self.app.pull_access(reader, &name, manifest, is_of_node).await.map(|(_, origin)| origin)
+        };
         let origin = match known.get_or_try_init(find).await {
             Ok(origin) => origin,
             Err(error) if error.is_transient() => return Err(Status::unavailable(error.sentence())),
@@ -132,6 +136,7 @@ mod tests {
             manifest: Sha256Digest([0; 32]),
             clusters: vec!["default".into()],
             ends: 10,
+            is_of_node: false,
         };
         for (registry, repository, now, expected) in [
             ("r.example", "app", 9, true),

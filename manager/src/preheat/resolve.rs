@@ -79,13 +79,16 @@ impl Manager {
     }
 
     /// The access that others need to read the layers of the image, and the origin whose login it comes from.
+    /// Without `asks_nodes`, that is never a node's login.
     pub(super) async fn pull_access(
         &self,
         reader: Reader,
         name: &ImageName,
         manifest: Sha256Digest,
+        asks_nodes: bool,
     ) -> Result<(PullAccess, Origin), ResolveError> {
-        let origins = self.origins_for(reader, name).await?;
+        let mut origins = self.origins_for(reader, name).await?;
+        origins.retain(|origin| asks_nodes || !origin.is_delegated());
         let has_choice = origins.len() > 1;
         let attempt = |origin: Origin| async move {
             let access = origin.pull_access(&name.registry, &name.repository, manifest).await?;

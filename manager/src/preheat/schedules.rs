@@ -10,10 +10,10 @@ use d7y_manager_db::{DbError, JobState, NewJob, Timestamp};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::json;
 
-use super::follow;
+use super::follow::{MAX_ENTRIES, POLL_EVERY};
 use super::order::{Keyring, Unwished, Wish};
 use super::request::PreheatArgs;
-use super::tags::{self, Followed, ScheduleArgs};
+use super::tags::{self, Followed, Pace, ScheduleArgs};
 use crate::auth::permission::{Permission, Resource};
 use crate::auth::reach::Reach;
 use crate::auth::rights::{Rights, may_act_unattended};
@@ -23,7 +23,7 @@ use crate::manager::Manager;
 /// The beginning of the causes of these jobs.
 pub(super) const CAUSE: &str = "schedule ";
 /// The most by which a job is late.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Between two looks for times that a wrong clock has set; also the most by which two right ones differ.
 const RECALL_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const MAX_CRON_BYTES: usize = 128;
@@ -59,9 +59,11 @@ impl Manager {
     /// For ever.
     pub(crate) async fn keep_schedules(&self) {
         tokio::join!(
-            every(LOOK_EVERY, || self.run_schedules(self.clock.wall())),
-            every(RECALL_EVERY, || self.recall_schedules(self.clock.wall())),
-            self.keep_following(),
+            every(LOOK_EVERY, 1, || self.run_schedules(self.clock.wall())),
+            every(RECALL_EVERY, 1, || self.recall_schedules(self.clock.wall())),
+            every(POLL_EVERY, 1, || self.apply_follow_file()),
+            // These looks overlap, so that a silent registry delays no other.
+            every(LOOK_EVERY, MAX_ENTRIES + 1, || self.poll_for_seeds()),
         );
     }
 
@@ -86,9 +88,8 @@ impl Manager {
         let follows_tags = |row: &schedule::Model| {
             serde_json::from_str(&row.args).is_ok_and(|it: ScheduleArgs| Followed::of(&it.args.url).is_some())
         };
-        let mut due = self.db.due_schedules(now).await?;
-        due.retain(|row| row.cron != follow::CRON);
-        let (following, plain): (Vec<_>, _) = due.into_iter().partition(follows_tags);
+        let (following, plain): (Vec<_>, _) =
+            self.db.due_schedules(now).await?.into_iter().partition(follows_tags);
         for row in plain {
             self.run_and_advance(row, now).await?;
         }
@@ -114,28 +115,23 @@ impl Manager {
     }
 
     async fn run_schedule(&self, row: &mut schedule::Model) -> Result<Run, Unwished> {
-        let ScheduleArgs { args, mut known_tags, newest } =
-            serde_json::from_str(&row.args).map_err(|_| malformed())?;
-        let Some(followed) = Followed::of(&args.url) else {
-            return self.job_for(format!("{CAUSE}{} {}", row.id, row.next_at), row, args).await;
+        let mut stored: ScheduleArgs = serde_json::from_str(&row.args).map_err(|_| malformed())?;
+        let Some(followed) = Followed::of(&stored.args.url) else {
+            return self.job_for(format!("{CAUSE}{} {}", row.id, row.next_at), row, stored.args).await;
         };
         let keyring = Keyring::of(&Reach::of(&self.user_of(row).await?));
-        let listed = self.matching_tags(&followed, keyring).await?;
+        let listed = self.matching_tags(&followed, keyring, &mut Pace::default()).await?;
         let mut run = Run::NoNewTag;
         // Each tag has a job of its own, which need not wait for the last one.
         let unblocked = schedule::Model { last_job_id: None, ..row.clone() };
-        let new: Vec<_> = listed.iter().filter(|tag| !known_tags.contains(&tags::hash(tag))).collect();
-        for tag in new.into_iter().take(MAX_TAGS_AT_ONCE) {
-            let args = PreheatArgs { url: followed.with_tag(tag), ..args.clone() };
+        let new = stored.new_among(&listed, MAX_TAGS_AT_ONCE);
+        for tag in &new {
+            let args = PreheatArgs { url: followed.with_tag(tag), ..stored.args.clone() };
             run =
                 self.job_for(format!("{CAUSE}{} tag {}", row.id, tags::hash(tag)), &unblocked, args).await?;
-            known_tags.insert(tags::hash(tag));
         }
-        // A listing may be incomplete, so missing tags are forgotten only for lack of room.
-        if known_tags.len() > tags::MAX_TAGS {
-            known_tags = &known_tags & &listed.iter().map(|tag| tags::hash(tag)).collect();
-        }
-        row.args = json!(ScheduleArgs { args, known_tags, newest }).to_string();
+        stored.remember(&new, &listed);
+        row.args = json!(stored).to_string();
         Ok(run)
     }
 
@@ -183,15 +179,21 @@ impl Manager {
     }
 }
 
-fn malformed() -> Unwished {
+pub(super) fn malformed() -> Unwished {
     Unwished::Conflict("the schedule's database record is malformed; create the schedule again".into())
 }
 
-async fn every<F: Future<Output = Result<(), DbError>>>(pause: Duration, look: impl Fn() -> F) {
-    loop {
+/// Looks at once, and then after each pause in which fewer than `at_once` looks are running.
+async fn every<F: Future<Output = Result<(), DbError>>>(
+    pause: Duration,
+    at_once: usize,
+    look: impl Fn() -> F,
+) {
+    let (times, look) = (stream::iter([()]).chain(stream::repeat(pause).then(tokio::time::sleep)), &look);
+    let logged = |()| async move {
         look().await.unwrap_or_else(|error| log_failure("failed to run the scheduled preheats", &error));
-        tokio::time::sleep(pause).await;
-    }
+    };
+    times.for_each_concurrent(at_once, logged).await;
 }
 
 #[cfg(test)]

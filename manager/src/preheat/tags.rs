@@ -1,16 +1,16 @@
-//! Schedules whose image has a `*` in its tag. Each run lists the repository's tags, and preheats those that match and are new.
+//! Schedules whose image has a `*` in its tag, and the entries of `follow`.
+//! Each run lists the repository's tags, and preheats those that match and are new.
 //!
 //! The known tags lie in the schedule's row as short hashes. A tag is the cause of its job, so several managers start one job for it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chrono::DateTime;
-use d7y_manager_db::{ANY_JOB, Timestamp};
+use d7y_manager_db::ANY_JOB;
 use d7y_origin::image::{ImageName, Version};
-use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
+use d7y_origin::{MANIFEST_TYPES, Origin, OriginError, PassedOn, PassthroughRequest, retry_after};
 use d7y_types::Sha256Digest;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderValue, header};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::channels::chain;
 use crate::manager::Manager;
 
 /// Matching tags of one schedule. Their hashes and the other arguments must fit into a text column of MySQL, which has 64 KiB.
-pub(crate) const MAX_TAGS: usize = 3000;
+const MAX_TAGS: usize = 3000;
 pub(crate) const MAX_ARGS_BYTES: usize = 16 << 10;
 /// All tags of one listing. Pages are not counted, because a registry may shorten them: Quay's have 100 tags.
 const MAX_LISTED: usize = 100_000;
@@ -30,12 +30,9 @@ const PAGE_TAGS: usize = 1000;
 /// A shorter page counts for this many tags, which ends a list of endless empty pages.
 const MIN_PAGE_TAGS: usize = 100;
 /// For all pages. Schedules that become due meanwhile wait.
-pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(45);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(45);
 /// The pause after a 429 that names no time.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(300);
-/// A registry may give another digest to a client that lacks one of these.
-const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
-    application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
 
 /// The arguments in a schedule's row.
 #[derive(Default, Serialize, Deserialize)]
@@ -45,14 +42,29 @@ pub(crate) struct ScheduleArgs {
     /// The [`hash`] of each matching tag that needs no job.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_tags: BTreeSet<String>,
-    /// Only for `follow`: the image of the last job.
+    /// Only for `follow`: the tag of the last job.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub newest: String,
 }
 
+impl ScheduleArgs {
+    /// The first `most` tags that are not known.
+    pub fn new_among(&self, listed: &[String], most: usize) -> Vec<String> {
+        listed.iter().filter(|tag| !self.known_tags.contains(&hash(tag))).take(most).cloned().collect()
+    }
+
+    /// Makes the `handled` tags known. A listing may be incomplete, so tags that it lacks are forgotten only for lack of space.
+    pub fn remember(&mut self, handled: &[String], listed: &[String]) {
+        self.known_tags.extend(handled.iter().map(|tag| hash(tag)));
+        if self.known_tags.len() > MAX_TAGS {
+            self.known_tags = &self.known_tags & &listed.iter().map(|tag| hash(tag)).collect();
+        }
+    }
+}
+
 /// Spaces the requests to one registry, and notes its 429.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     gap: Duration,
     next: Option<Instant>,
     limited_for: Option<Duration>,
@@ -77,10 +89,19 @@ pub(crate) struct Followed {
 impl Followed {
     /// `None` unless the image's name is valid apart from a `*` in its tag.
     pub fn of(image: &str) -> Option<Self> {
-        let (repository, pattern) = image.rsplit_once(':').filter(|(_, tag)| tag.contains('*'))?;
+        Self::any(image).filter(Self::is_pattern)
+    }
+
+    /// The same, but the tag needs no `*`.
+    pub fn any(image: &str) -> Option<Self> {
+        let (repository, pattern) = image.rsplit_once(':')?;
         let name: ImageName = format!("{repository}:{}", pattern.replace('*', "x")).parse().ok()?;
         let is_tag = name.version == Version::Tag(pattern.replace('*', "x"));
         is_tag.then(|| Self { name, pattern: pattern.to_owned() })
+    }
+
+    pub fn is_pattern(&self) -> bool {
+        self.pattern.contains('*')
     }
 
     /// The image with the pattern as its tag.
@@ -98,49 +119,27 @@ impl Followed {
 }
 
 impl Manager {
-    /// The tags that match now.
+    /// The tags that match now. A tag without a `*` comes with its digest, as `TAG@DIGEST`.
     pub(crate) async fn matching_tags(
         &self,
         followed: &Followed,
         keyring: Keyring,
+        pace: &mut Pace,
     ) -> Result<Vec<String>, Unwished> {
-        let listed =
-            tokio::time::timeout(LISTING_TIMEOUT, self.list_tags(followed, keyring, &mut Pace::default()))
-                .await;
+        let cluster = self.db.default_cluster(self.clock.wall()).await?.id;
+        let reader =
+            Reader { job: ANY_JOB, keyring, started_by: (keyring == Keyring::All).then_some(cluster) };
+        let listed = tokio::time::timeout(LISTING_TIMEOUT, self.list_tags(followed, reader, pace)).await;
         listed.unwrap_or_else(|_| Err(format!("no answer within {LISTING_TIMEOUT:?}"))).map_err(|why| {
             let ImageName { registry, repository, .. } = &followed.name;
             Unwished::Conflict(format!("failed to list the tags of {registry}/{repository}: {why}"))
         })
     }
 
-    /// Docker Hub does not count this request as a pull.
-    pub(super) async fn digest_of_tag(
-        &self,
-        name: &ImageName,
-        pace: &mut Pace,
-    ) -> Result<Sha256Digest, String> {
-        let (path, accept) =
-            (format!("manifests/{}", name.version), vec![HeaderValue::from_static(MANIFEST_TYPES)]);
-        let request = PassthroughRequest { path, query: None, accept, head: true };
-        let mut origins = self.origins_for_tags(name, Keyring::All).await?;
-        let answer = accepted_page(&mut origins, name, &request, pace).await?;
-        let digest =
-            answer.headers.get("docker-content-digest").and_then(|it| it.to_str().ok()?.parse().ok());
-        digest.ok_or_else(|| "the registry does not send a tag's digest; follow a pattern instead".to_owned())
-    }
-
-    async fn origins_for_tags(&self, name: &ImageName, keyring: Keyring) -> Result<Vec<Origin>, String> {
-        let cluster = self.db.default_cluster(self.clock.wall()).await.map_err(|error| chain(&error))?;
-        let started_by = (keyring == Keyring::All).then_some(cluster.id);
-        self.origins_for(Reader { job: ANY_JOB, keyring, started_by }, name)
-            .await
-            .map_err(|error| error.sentence())
-    }
-
-    pub(super) async fn list_tags(
+    async fn list_tags(
         &self,
         followed: &Followed,
-        keyring: Keyring,
+        reader: Reader,
         pace: &mut Pace,
     ) -> Result<Vec<String>, String> {
         #[derive(Deserialize)]
@@ -148,7 +147,19 @@ impl Manager {
             tags: Option<Vec<String>>,
         }
         let name = &followed.name;
-        let mut origins = self.origins_for_tags(name, keyring).await?;
+        let mut origins = self.origins_for(reader, name).await.map_err(|error| error.sentence())?;
+        if !followed.is_pattern() {
+            // Docker Hub does not count a HEAD request as a pull.
+            let (tag, accept) = (&followed.pattern, vec![HeaderValue::from_static(MANIFEST_TYPES)]);
+            let request =
+                PassthroughRequest { path: format!("manifests/{tag}"), query: None, accept, head: true };
+            let headers = accepted_page(&mut origins, name, &request, pace).await?.headers;
+            let digest: Option<Sha256Digest> =
+                headers.get("docker-content-digest").and_then(|it| it.to_str().ok()?.parse().ok());
+            let digest =
+                digest.ok_or("the registry does not send a tag's digest; follow a pattern instead")?;
+            return Ok(vec![format!("{tag}@{digest}")]);
+        }
         let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
         let mut listed = 0;
         while listed < MAX_LISTED {
@@ -208,15 +219,6 @@ async fn accepted_page(
         origins.remove(0);
     }
     Err(refusal.expect("there is at least one origin"))
-}
-
-/// The header has seconds or a date.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
-    let until_date = || {
-        u64::try_from(DateTime::parse_from_rfc2822(text).ok()?.timestamp() - Timestamp::now().0 / 1000).ok()
-    };
-    text.parse().ok().or_else(until_date).map(Duration::from_secs)
 }
 
 /// Whether the tag names a signature or an attestation (`sha256-`), or a layer's published index (`d7y-HEX`), and so no image.

@@ -19,9 +19,9 @@ use super::versions::{IfMatch, Shown, Tagged};
 use crate::auth::pace::Cost;
 use crate::auth::reach::Reach;
 use crate::manager::App;
-use crate::preheat::tags::{self, Followed, ScheduleArgs};
+use crate::preheat::tags::{self, Followed, Pace, ScheduleArgs};
 use crate::preheat::{
-    DEFAULT_TIMEOUT, Keyring, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time,
+    DEFAULT_TIMEOUT, Keyring, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, follow, next_time,
 };
 
 /// A recurring preheat. Each run uses the permissions that the schedule's user has at that time.
@@ -139,8 +139,8 @@ pub(super) async fn create(
             ));
         }
         app.logins.pace.admit(caller.payer(), Cost::Question)?;
-        let listed = app.matching_tags(followed, Keyring::of(&caller.reach)).await?;
-        stored.known_tags = listed.iter().map(|tag| tags::hash(tag)).collect();
+        let listed = app.matching_tags(followed, Keyring::of(&caller.reach), &mut Pace::default()).await?;
+        stored.remember(&listed, &listed);
         stored.args.url = followed.image();
     }
     let row = schedule::Model {
@@ -212,11 +212,12 @@ async fn find(app: &App, caller: &Caller, id: i64) -> Result<(schedule::Model, S
 }
 
 impl ScheduleView {
-    /// A tenant sees his own, and those that name clusters and none but his.
+    /// A tenant sees his own, and those that name clusters and none but his. Only `followFile` changes its own entries.
     fn is_shown_to(&self, caller: &Caller) -> bool {
         let is_within =
             !self.cluster_ids.is_empty() && self.cluster_ids.iter().all(|id| caller.reach.has(*id));
-        caller.reach == Reach::Whole || self.user_id == caller.user_id || is_within
+        self.cron != follow::CRON
+            && (caller.reach == Reach::Whole || self.user_id == caller.user_id || is_within)
     }
 }
 

@@ -87,6 +87,18 @@ async fn follow_begins_with_the_highest_tag_and_ends_with_its_entry() {
 }
 
 #[tokio::test]
+async fn follow_entries_are_never_due_as_schedules_and_the_api_hides_them() {
+    let (api, root) = site(0).await;
+    let entry = crate::preheat::PreheatArgs { url: "r.test/app:*".into(), ..Default::default() };
+    api.manager.apply_follow_list(vec![entry]).await.unwrap();
+    let id = api.manager.db.schedules().await.unwrap()[0].id;
+    assert!(api.manager.db.due_schedules(Timestamp(i64::MAX)).await.unwrap().is_empty());
+    for method in ["GET", "DELETE"] {
+        api.expect(404, &format!("{method} schedules/{id}"), &root, Value::Null).await;
+    }
+}
+
+#[tokio::test]
 async fn follow_preheats_a_plain_tag_whenever_it_moves() {
     let mut follower = Follower::new(&["app:main"]).await;
     follower.registry.add_manifest("app", "main", "{}");
