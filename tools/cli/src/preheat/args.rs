@@ -88,7 +88,7 @@ pub struct Args {
     #[arg(long, value_name = "IP", visible_alias = "peers", value_delimiter = ',', conflicts_with_all = ["scope", "count"])]
     pub ips: Vec<String>,
     /// Share of the selected nodes that must have all of the content, such as 90%; offline nodes and Nodes without d7y count as missing. Default: every
-    /// connected node, and at least one
+    /// connected node, and at least one. It is 100% for a pod whose nodes the command cannot determine
     #[arg(long, value_name = "PERCENT", value_parser = percent, conflicts_with = "schedule")]
     pub min_share: Option<u32>,
     /// Have peers evict the content last until this time, such as 2030-01-31T18:00:00Z, or for a duration such as 48h. At most 30 days.
@@ -114,6 +114,9 @@ pub struct Args {
     /// Registry user for private images. Needs --password-stdin. Default: your Docker login, or the pods' pull secrets
     #[arg(long, value_name = "NAME", requires = "password_stdin")]
     pub username: Option<String>,
+    /// Registry that --username is for, such as registry.example:5000. Default: the registry of the images, if they have only one
+    #[arg(long, value_name = "HOST", requires = "username")]
+    pub registry: Option<String>,
     /// Read the registry's password from standard input
     #[arg(long, requires = "username")]
     pub password_stdin: bool,

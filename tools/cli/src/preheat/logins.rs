@@ -59,9 +59,10 @@ impl Logins {
         let names = names.iter().copied().filter(|name| !files::are_meant(name));
         let images: BTreeMap<&str, ImageName> =
             names.filter_map(|name| Some((name, name.parse().ok()?))).collect();
+        let registries = BTreeSet::from_iter(images.values().map(|image| image.registry.clone()));
         let (origin, mut candidates) = (&origin(args)?, Vec::new());
         if let Some((user, password)) = args.username.clone().zip(password.map(str::to_owned))
-            && let Some(key) = registry_of_flag(origin, &Vec::from_iter(images.values())).await?
+            && let Some(key) = registry_of_flag(args.registry.as_deref(), &registries)?
         {
             candidates.push(Candidate {
                 key,
@@ -69,7 +70,7 @@ impl Logins {
                 source: FLAG.to_owned(),
             });
         }
-        for key in BTreeSet::from_iter(images.values().map(|image| image.registry.clone())) {
+        for key in registries {
             match origin.configured_login(&key).await {
                 Ok(Some((login, source))) => candidates.push(Candidate { key, login, source }),
                 Ok(None) => {}
@@ -101,13 +102,18 @@ impl Logins {
 
 /// Returns the first login that the registry accepts, or else one that may still work in the cluster.
 async fn choose_for<'a>(origin: &Origin, image: &ImageName, all: &'a [Candidate]) -> Option<&'a Candidate> {
-    let mut candidates =
-        Vec::from_iter(all.iter().filter(|it| secrets::matches(&it.key, image)).take(MAX_LOGINS));
+    let mut candidates = Vec::from_iter(all.iter().filter(|it| secrets::matches(&it.key, image)));
     candidates.first()?;
     let (anonymous, mut chosen) = (ask(origin, image, None).await, None);
     // The user may have named a login for its higher rate limit.
     candidates.retain(|it| it.source == FLAG || anonymous != Answer::Granted);
-    for candidate in candidates {
+    if candidates.len() > MAX_LOGINS {
+        eprintln!(
+            "d7y: {image}: trying only {MAX_LOGINS} of {} logins; run `docker login` to put one first",
+            candidates.len()
+        );
+    }
+    for candidate in candidates.into_iter().take(MAX_LOGINS) {
         let answer = match anonymous {
             Answer::Unavailable => anonymous,
             _ => ask(origin, image, Some(&candidate.login)).await,
@@ -124,20 +130,21 @@ async fn choose_for<'a>(origin: &Origin, image: &ImageName, all: &'a [Candidate]
     chosen.inspect(|it| eprintln!("d7y: {image}: using the login from {}", it.source))
 }
 
-/// The registry that `--username` is meant for: the only one, or else the only one that asks for a login.
-async fn registry_of_flag(origin: &Origin, images: &[&ImageName]) -> Result<Option<String>> {
-    if images.iter().all(|image| image.registry == images[0].registry) {
-        return Ok(images.first().map(|image| image.registry.clone()));
-    }
-    let answers = join_all(images.iter().map(|image| ask(origin, image, None))).await;
-    let closed = images.iter().zip(&answers).filter(|(_, answer)| **answer != Answer::Granted);
-    let registries = Vec::from_iter(BTreeSet::from_iter(closed.map(|(image, _)| image.registry.clone())));
+/// The registry that `--username` is meant for. Neither a registry's refusal nor an equal user name shows that a password belongs to it.
+fn registry_of_flag(named: Option<&str>, registries: &BTreeSet<String>) -> Result<Option<String>> {
+    let all = Vec::from_iter(registries.iter().map(String::as_str)).join(", ");
+    let Some(named) = named else {
+        ensure!(
+            registries.len() <= 1,
+            "cannot tell which registry --username is meant for; add --registry with one of {all}, or run `docker login` instead"
+        );
+        return Ok(registries.first().cloned());
+    };
     ensure!(
-        registries.len() <= usize::from(answers.contains(&Answer::Refused)),
-        "cannot tell whether --username is meant for {}; run `docker login` for each private registry instead",
-        registries.join(" or ")
+        registries.contains(named),
+        "no image is from the --registry {named}; the images are from: {all}"
     );
-    Ok(registries.into_iter().next())
+    Ok(Some(named.to_owned()))
 }
 
 async fn ask(origin: &Origin, image: &ImageName, login: Option<&Login>) -> Answer {

@@ -60,6 +60,23 @@ async fn a_refused_login_is_named_and_gives_way_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn up_to_eight_pull_secrets_of_one_registry_are_tried() {
+    let (site, (registry, image)) = (Site::start().await, registry(ROBOT, 0).await);
+    for (count, code, words) in
+        [(9, 1, "trying only 8 of 9 logins"), (8, 0, "using the login from the pull secret default/s8")]
+    {
+        let names = Value::from_iter((1..=count).map(|number| json!({ "name": format!("s{number}") })));
+        let mut input = deployment("web", &image, &format!("imagePullSecrets: {names}"));
+        for number in 1..=count {
+            let file = config(&registry, if number == count { "right" } else { "old" }).to_string();
+            let secret = json!({ "kind": "Secret", "metadata": { "name": format!("s{number}") }, "stringData": { ".dockerconfigjson": file } });
+            input += &format!("---\n{secret}\n");
+        }
+        gate(&site, &json!({}), &input, &[]).check(code, &[words]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn credential_helpers_and_identity_tokens_work() {
     let site = Site::start().await;
     let (with_helper, first) = registry(ROBOT, 0).await;
@@ -78,15 +95,26 @@ async fn credential_helpers_and_identity_tokens_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_goes_only_to_the_one_registry_that_needs_it() {
-    let (site, (_own, image)) = (Site::start().await, registry(ROBOT, 0).await);
-    let (public, sidecar) = registry(Login::Anybody, 1).await;
-    let (foreign, private) = registry(Login::Password("other", "other"), 2).await;
-    let (flags, docker) = (["--username", "robot", "--password-stdin"], config(&public, "old"));
-    let both = |first: &str, second: &str| deployment("first", first, "") + &deployment("second", second, "");
-    gate(&site, &docker, &both(&image, &sidecar), &flags).check(0, &["using the login from --username"]);
-    gate(&site, &docker, &both(&image, &private), &flags).check(1, &["cannot tell whether --username"]);
-    assert!(!has_seen(&public, "right") && !has_seen(&public, "old") && !has_seen(&foreign, "right"));
+async fn a_password_goes_only_to_the_registry_that_it_is_meant_for() {
+    let (site, (own, private)) = (Site::start().await, registry(ROBOT, 0).await);
+    let (open, public) = registry(Login::Anybody, 1).await;
+    let (foreign, closed) = registry(Login::Password("other", "other"), 2).await;
+    let flags = ["--username", "robot", "--password-stdin"];
+    let preheat = |docker: &Value, images: [&String; 2], more: &[&str]| {
+        let input = deployment("first", images[0], "") + &deployment("second", images[1], "");
+        gate(&site, docker, &input, &[&flags[..], more].concat())
+    };
+    // The foreign registry is the only one that asks for a login, and it has a user of the same name.
+    let (same_user, both) = (config(&foreign, "old"), [&public, &closed]);
+    preheat(&same_user, both, &[]).check(1, &["add --registry with one of"]);
+    preheat(&same_user, both, &["--registry", &own.host()]).check(1, &["no image is from the --registry"]);
+    preheat(&config(&open, "old"), [&private, &public], &["--registry", &own.host()])
+        .check(0, &["using the login from --username"]);
+    assert!(!has_seen(&open, "right") && !has_seen(&open, "old"));
+    preheat(&same_user, both, &["--registry", &open.host()]).check(1, &["refuses the login from /"]);
+    assert!(!has_seen(&foreign, "right"));
+    gate(&site, &json!({}), &deployment("web", &private, ""), &flags)
+        .check(0, &["using the login from --username"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
