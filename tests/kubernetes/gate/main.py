@@ -45,6 +45,7 @@ def classes_come_from_the_cluster(site: Site) -> None:
     add_node("sandbox", {"sandbox": "yes"}, resources={"example.com/npu": "1"})
     sandboxed, device = [deployment("web", image, runtimeClassName="kata")], [deployment("web", image, {"example.com/npu": 1})]
     site.preheat(sandboxed, "--min-share 60%", 1, "because of its RuntimeClass kata", "reached 3 of 4", "100% are required")
+    site.preheat(sandboxed, "", 1, "because of its RuntimeClass kata", "100% are required")
     site.preheat(sandboxed, "--min-share 60% --selector pool=web", 0)
     api("POST", scheduling.RUNTIME_CLASSES, {"metadata": {"name": "kata"}, "handler": "kata", "scheduling": {"nodeSelector": {"sandbox": "yes"}}})
     site.preheat(sandboxed, "--min-share 60%", 1, "reached 0 of 1", "60% are required")

@@ -173,8 +173,9 @@ impl Wanted {
         if self.selector == ANY_NODE { "" } else { &self.selector }
     }
 
+    /// Without a share, a job passes although Nodes are offline or lack d7y. Those may be the only ones that the pod can use.
     pub fn min_share(&self, args: &Args) -> Option<u32> {
-        args.min_share.map(|share| if self.unknown.is_empty() { share } else { 100 })
+        if self.unknown.is_empty() { args.min_share } else { Some(100) }
     }
 
     /// A pod with a model volume cannot start on a Node without d7y, and the scheduler does not know that.
@@ -190,18 +191,14 @@ impl Wanted {
                 "d7y: {users} needs d7y for its model, so --allow-nodes-without-d7y does not apply; keep it off other Nodes with a nodeSelector"
             );
         }
+        if self.unknown.is_empty() {
+            return Ok(());
+        }
         let rules = Vec::from_iter(self.unknown.iter().map(String::as_str)).join(", ");
         let why = format!("cannot tell on which nodes {users} may run, because of its {rules}");
         let is_partial = args.count.is_some() || (args.scope().ends_with('%') && args.scope() != "100%");
-        ensure!(
-            rules.is_empty() || !is_partial,
-            "{why}; name its nodes with --selector, or leave out --scope and --count"
-        );
-        if !rules.is_empty() && (args.dry_run || args.min_share.is_some()) {
-            eprintln!(
-                "d7y: {why}; --min-share requires all possible nodes, unless you name its nodes with --selector"
-            );
-        }
+        ensure!(!is_partial, "{why}; name its nodes with --selector, or leave out --scope and --count");
+        eprintln!("d7y: {why}; all possible nodes must be warm, unless you name its nodes with --selector");
         Ok(())
     }
 }

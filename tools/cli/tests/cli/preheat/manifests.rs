@@ -94,6 +94,11 @@ async fn a_share_is_not_enough_for_a_pod_with_unknown_rules() {
         assert_eq!(job["args"]["min_share"], share, "{input}");
         assert_eq!(job["args"]["pod"]["requests"], serde_json::json!({}), "{input}");
     }
+    let ended = preheat_with(&site, &claim, &["-o", "json"]);
+    ended.check(0, &[why]);
+    let jobs: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
+    let job = send(site.rest, "GET", &format!("jobs/{}", jobs[0]["id"]), "").await;
+    assert_eq!(job["args"]["min_share"], 100);
     for flags in [["--scope", "50%"], ["--count", "1"]] {
         preheat_with(&site, &claim, &flags).check(1, &[why, "--selector"]);
     }
