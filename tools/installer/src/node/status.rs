@@ -202,20 +202,7 @@ impl<'a> Status<'a> {
     /// A failure is only logged.
     pub async fn event_of(&self, object: Value, kind: &str, reason: &str, message: &str) {
         eprintln!("d7y: {reason}: {message}");
-        // Events of objects without a namespace belong in `default`.
-        let path = format!("/api/v1/namespaces/{}/events", object["namespace"].as_str().unwrap_or("default"));
-        let event = json!({
-            "metadata": { "generateName": "d7y-" },
-            "involvedObject": object,
-            "source": { "component": "d7y", "host": self.name },
-            "type": kind,
-            "reason": format!("D7y{reason}"),
-            "message": message.chars().take(MAX_MESSAGE_CHARS).collect::<String>(),
-            "firstTimestamp": now(),
-            "lastTimestamp": now(),
-            "count": 1,
-        });
-        if let Err(error) = self.client.create(&path, &event).await {
+        if let Err(error) = self.client.record_event(&object, self.name, (kind, reason), message).await {
             eprintln!("d7y: cannot record the Event: {error}");
         }
     }
