@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::fault::fault_if;
 
-/// A year of 365.25 days, as durations in the configuration count it.
-const YEAR_SECONDS: u64 = 31_557_600;
-
 /// A mirror of all registries for programs of this node that pull whole images.
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -36,7 +33,7 @@ pub struct OfflineConfig {
     /// containerd, which then contacts the registry itself.
     pub after: HumanDuration,
     /// How long any client may pull a cached repository while its registry is unreachable, counted from the registry's last
-    /// successful anonymous response. 0s disables this.
+    /// successful anonymous response. It does not limit the kubelet's pulls by digest. 0s disables both.
     pub public_for: HumanDuration,
     /// How long a client may pull a cached private repository while its registry is unreachable, counted from when the registry
     /// last accepted the same password or token. For the kubelet's pulls `access.proofLifetime` applies instead, and 0s disables them.
@@ -55,7 +52,7 @@ impl Default for MirrorConfig {
 
 impl Default for OfflineConfig {
     fn default() -> Self {
-        let [after, public_for, private_for] = [10, 100 * YEAR_SECONDS, 3600].map(HumanDuration::from_secs);
+        let [after, public_for, private_for] = [10, 7 * 24 * 3600, 3600].map(HumanDuration::from_secs);
         Self { after, public_for, private_for, tags: false }
     }
 }

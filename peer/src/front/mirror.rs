@@ -8,6 +8,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use d7y_origin::{OriginError, PassedOn, PassthroughRequest};
 use d7y_types::{FailureCode, FileRef, LayerRef, Sha256Digest};
@@ -58,6 +59,8 @@ pub struct Mirror {
     admissions: Admissions,
     manifests: Manifests,
     configs: Mutex<Lru<Sha256Digest, ConfigSource, MAX_CONFIGS>>,
+    /// By registry and repository: when a kept public manifest was last served.
+    kept_public: Mutex<Lru<(String, String), Instant, MAX_CONFIGS>>,
     silence: SilentRegistries,
     /// A registry may respond while the storage to which it redirects does not.
     blob_silence: SilentRegistries,
@@ -78,6 +81,7 @@ impl Mirror {
             admissions: Admissions::new(),
             manifests: Manifests::default(),
             configs: Mutex::default(),
+            kept_public: Mutex::default(),
             silence: SilentRegistries::default(),
             blob_silence: SilentRegistries::default(),
         }
@@ -203,6 +207,11 @@ impl Mirror {
     async fn size(&self, client: &Client, digest: Sha256Digest, request: &Parts) -> Result<u64, WebAnswer> {
         let known = self.admissions.size(client, digest);
         if let Some(size) = known.filter(|_| !self.may_precede_push(client, request)) {
+            return Ok(size);
+        }
+        if !self.may_precede_push(client, request)
+            && let Some(size) = Box::pin(self.public_size(client, digest)).await
+        {
             return Ok(size);
         }
         let path = MirrorPath::Blob(digest).path();

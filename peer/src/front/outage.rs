@@ -21,7 +21,12 @@ const MALFORMED: &str = "the image's name is malformed";
 pub fn keep_image(services: &Services, image: KeepImage) -> Answer {
     let Ok(name) = image.image.parse::<ImageName>() else { return invalid(MALFORMED) };
     let documents = services.engine.documents.clone();
-    let keep = async move { documents.keep_image(&name, image.documents, image.had_login).await };
+    let keep = async move {
+        if let Some(root) = image.documents.first() {
+            documents.note_pull(&name, root, image.login.as_ref()).await;
+        }
+        documents.keep_image(&name, image.documents, image.login.is_some()).await;
+    };
     services.tasks.background("keep an image's documents", keep);
     done()
 }
@@ -34,20 +39,31 @@ pub async fn recall_image(services: &Services, pull: PutLogin) -> Answer {
         let problem = "no peer has a manifest and a config of the image that this node may use";
         return Answer::failure(Reason::NotFound, problem);
     };
+    // During an outage, only an earlier pull can show that the registry accepts this login.
+    let has_login = [&pull.username, &pull.auth, &pull.identity_token].iter().any(|text| !text.is_empty());
+    let (documents, login) = (&services.engine.documents, has_login.then_some(&pull));
+    let is_admitted = is_public || documents.was_pulled_with(&name, &image.documents[0], login).await;
     let caller = services.origin.for_visitor(&name.registry, login_of(pull)).hurried();
     let (path, accept) = (format!("manifests/{}", name.version), vec![value(&image.media_type)]);
     let question = PassthroughRequest { path, query: None, accept, head: true };
     let asking = Box::pin(caller.pass_on(&name.registry, &name.repository, &question));
     let heard = tokio::time::timeout(services.offline.after.get(), asking).await;
-    let is_unavailable = match heard.map(|passed| passed.map(|passed| passed.status)) {
-        Err(_) => !caller.budgets().holds_requests_back(),
-        Ok(Err(error)) => error.is_transient(),
+    let is_allowed = match heard.map(|passed| passed.map(|passed| passed.status)) {
+        Err(_) => is_admitted && !caller.budgets().holds_requests_back(),
+        Ok(Err(error)) => is_admitted && error.is_transient(),
         Ok(Ok(StatusCode::NOT_FOUND)) => is_deleted(&caller, &name, is_public).await,
         // A caller can bring about a 429, for example with wrong passwords.
-        Ok(Ok(status)) => is_outage(status) || (is_public && status == StatusCode::TOO_MANY_REQUESTS),
+        Ok(Ok(StatusCode::TOO_MANY_REQUESTS)) => is_public,
+        Ok(Ok(status)) => is_admitted && is_outage(status),
     };
-    if !is_unavailable {
-        return Answer::failure(Reason::NotFound, "the registry is not down, and has not deleted the image");
+    if !is_allowed {
+        let problem = match is_admitted {
+            true => "the registry is not down, and has not deleted the image",
+            false => {
+                "the image is private, and this pull lacks the login of the last successful pull on this node"
+            }
+        };
+        return Answer::failure(Reason::NotFound, problem);
     }
     services.metrics.offline_answers.inc();
     Answer::of(response::Kind::RecalledImage(image))
@@ -61,7 +77,12 @@ async fn documents_of(services: &Services, name: &ImageName) -> Option<(Recalled
     let (mut name, mut image, mut is_public, mut is_config) =
         (name.clone(), RecalledImage::default(), true, false);
     for _ in 0..MAX_DOCUMENTS {
-        let found = find(services, &name).await?;
+        // Like a public layer's proof, a public document does not expire. A tag may have moved.
+        let public_for = match services.offline.public_for.get() {
+            limit if limit.is_zero() || matches!(name.version, Version::Tag(_)) => limit,
+            _ => Duration::MAX,
+        };
+        let found = find(services, &name, public_for).await?;
         let outline = Outline::of(&found.body);
         is_public &= found.is_public;
         image.documents.push(found.body);
@@ -78,14 +99,14 @@ async fn documents_of(services: &Services, name: &ImageName) -> Option<(Recalled
 }
 
 /// A kept document that the settings allow to stand in for the registry's.
-pub async fn find(services: &Services, name: &ImageName) -> Option<KeptDocument> {
+pub async fn find(services: &Services, name: &ImageName, public_for: Duration) -> Option<KeptDocument> {
     let offline = &services.offline;
     if matches!(name.version, Version::Tag(_)) && !offline.tags {
         return None;
     }
-    let found = Box::pin(services.engine.documents.find(name)).await?;
+    let found = Box::pin(services.engine.documents.find(name, public_for)).await?;
     let lifetime = match found.is_public {
-        true => offline.public_for.get(),
+        true => public_for,
         false if offline.private_for.get().is_zero() => Duration::ZERO,
         false => services.proof_lifetime,
     };

@@ -40,6 +40,10 @@ impl Delegate for ManagerGrant {
         let body = parts.map_ok(|part| part.body).map_err(io::Error::other).boxed();
         Ok(DelegatedResponse { status: head.status, headers: head.headers, body })
     }
+
+    fn is_of_node(&self) -> bool {
+        self.grant.is_of_node
+    }
 }
 
 /// Makes a request with this node's login. No content passes through the scheduler, so any body but a JSON object is refused.

@@ -17,6 +17,10 @@ pub struct ChunkHash(pub [u8; 32]);
 pub struct DigestError(String);
 
 impl Sha256Digest {
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(Sha256::digest(bytes).into())
+    }
+
     /// Of a description: each field behind its length in bytes, a little-endian u64.
     pub fn of_fields(fields: impl IntoIterator<Item = String>) -> Self {
         let mut hash = Sha256::new();

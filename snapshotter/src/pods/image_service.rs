@@ -111,7 +111,7 @@ impl ImageService {
         let Some(image) = image else { return Ok(response) };
         let (response, id) = match id {
             Some(id) => {
-                self.keep(image.image.clone(), id, login.is_some());
+                self.keep(image.image.clone(), id, login);
                 (response, id)
             }
             None if is_error(&response) => match self.restore(&image.image, login).await {
@@ -134,10 +134,10 @@ impl ImageService {
         Ok(response)
     }
 
-    fn keep(&self, image: String, id: Sha256Digest, had_login: bool) {
+    fn keep(&self, image: String, id: Sha256Digest, login: Option<PutLogin>) {
         let kept = Arc::clone(&self.kept);
         self.tasks.background("keep an image's documents", async move {
-            if let Err(error) = kept.keep(&image, id, had_login).await {
+            if let Err(error) = kept.keep(&image, id, login).await {
                 tracing::warn!(image, "failed to keep the image's manifest for a registry outage: {error:#}");
             }
         });

@@ -32,7 +32,7 @@ use crate::images::blobs::LAYER_LABEL;
 use crate::resolve::{
     CONFIG_LABEL, CRI_MANIFEST, CRI_REFERENCE, ContainerdContent, Content, MANIFEST_LABEL,
     MAX_DOCUMENT_BYTES, SNAPSHOT_REF, SOURCE_LABEL, UNPACKED_LABEL, chained_layers, containerd, in_namespace,
-    sha256, split_reference,
+    split_reference,
 };
 
 const NAMESPACE: &str = "k8s.io";
@@ -61,7 +61,7 @@ impl KeptImages {
     }
 
     /// Passes the documents of a pulled image to the peer. `id` is the digest of its config.
-    pub async fn keep(&self, image: &str, id: Sha256Digest, had_login: bool) -> Result<()> {
+    pub async fn keep(&self, image: &str, id: Sha256Digest, login: Option<PutLogin>) -> Result<()> {
         let image = full_name(image).context("the image's name is malformed")?;
         let request = in_namespace(NAMESPACE, GetImageRequest { name: image.clone() })?;
         let found = ImagesClient::new(self.channel.clone()).get(request).await?.into_inner().image;
@@ -78,14 +78,14 @@ impl KeptImages {
             }
             documents.extend(self.content.read(NAMESPACE, digest, MAX_DOCUMENT_BYTES).await?);
         }
-        Ok(self.peer.keep_image(KeepImage { image, documents, had_login }, PEER_DEADLINE).await?)
+        Ok(self.peer.keep_image(KeepImage { image, documents, login }, PEER_DEADLINE).await?)
     }
 
     /// Gives containerd the image of a failed pull, if the peer has it and allows that. Returns the image's id.
     pub async fn restore(&self, pull: PutLogin) -> Result<Sha256Digest> {
         let name = full_name(&pull.image).context("the image's name is malformed")?;
         let image = self.peer.recall_image(pull, PEER_DEADLINE).await?;
-        let id = sha256(image.documents.last().context("the peer sent no config")?);
+        let id = Sha256Digest::of(image.documents.last().context("the peer sent no config")?);
         let lease = Lease { namespace: NAMESPACE, id: format!("d7y-{:x}", RandomState::new().hash_one(id)) };
         self.differ.begin(&lease).await?;
         let created = self.create(&lease, &name, &image).await;
@@ -112,7 +112,7 @@ impl KeptImages {
         let layers = chained_layers(manifest, config).context("the manifest or the config is malformed")?;
         let (registry, repository) = split_reference(name).context("the image's name is malformed")?;
         let source = format!("{SOURCE_LABEL}{}", registry_host(registry));
-        let known = self.content.info(NAMESPACE, sha256(manifest)).await?;
+        let known = self.content.info(NAMESPACE, Sha256Digest::of(manifest)).await?;
         let known = known.and_then(|mut blob| blob.labels.remove(&source)).unwrap_or_default();
         let mut repositories: Vec<&str> =
             known.split(',').filter(|it| !["", repository].contains(it)).collect();
@@ -120,7 +120,7 @@ impl KeptImages {
         // The labels keep containerd's collector from the image's parts.
         let mut labels = HashMap::from([
             (source, repositories.join(",")),
-            (CONFIG_LABEL.to_owned(), sha256(config).to_string()),
+            (CONFIG_LABEL.to_owned(), Sha256Digest::of(config).to_string()),
         ]);
         for (number, (digest, _)) in layers.iter().enumerate() {
             labels.insert(format!("{LAYER_LABEL}{number}"), digest.to_string());
@@ -130,14 +130,15 @@ impl KeptImages {
         self.write(lease, config, HashMap::from([(format!("{UNPACKED_LABEL}{SNAPSHOTTER}"), top)])).await?;
         let mut root = manifest;
         for index in indexes.iter().rev() {
-            let labels = HashMap::from([(format!("{MANIFEST_LABEL}kept"), sha256(root).to_string())]);
+            let labels =
+                HashMap::from([(format!("{MANIFEST_LABEL}kept"), Sha256Digest::of(root).to_string())]);
             self.write(lease, index, labels).await?;
             root = index;
         }
-        self.prepare(lease, name, sha256(manifest), &layers).await?;
+        self.prepare(lease, name, Sha256Digest::of(manifest), &layers).await?;
         let target = Descriptor {
             media_type: image.media_type.clone(),
-            digest: sha256(root).to_string(),
+            digest: Sha256Digest::of(root).to_string(),
             size: i64::try_from(root.len())?,
             annotations: HashMap::new(),
         };
@@ -181,7 +182,7 @@ impl KeptImages {
 
     /// Puts a document into the content store unless it is there, and sets these labels.
     async fn write(&self, lease: &Lease<'_>, document: &[u8], labels: HashMap<String, String>) -> Result<()> {
-        let (digest, mut content) = (sha256(document), ContentClient::new(self.channel.clone()));
+        let (digest, mut content) = (Sha256Digest::of(document), ContentClient::new(self.channel.clone()));
         let message = WriteContentRequest {
             action: WriteAction::Commit.into(),
             r#ref: format!("{}-{digest}", lease.id),

@@ -13,7 +13,7 @@ pub fn chain_ids(diff_ids: &[Sha256Digest]) -> Vec<Sha256Digest> {
     chain
 }
 
-pub fn sha256(bytes: &[u8]) -> Sha256Digest {
+pub(super) fn sha256(bytes: &[u8]) -> Sha256Digest {
     Sha256Digest(Sha256::digest(bytes).into())
 }
 

@@ -12,7 +12,6 @@ mod labels;
 mod resolver;
 
 pub use chain::chain_ids;
-pub(crate) use chain::sha256;
 pub use content::{BlobInfo, ContainerdContent, Content, ContentError};
 pub(crate) use content::{containerd, in_namespace};
 pub(crate) use documents::chained_layers;

@@ -65,6 +65,7 @@ fn a_private_image_is_restored_only_on_a_node_with_a_proof() -> Result<()> {
         answer_with(&cluster, 404)?;
         ensure!(pull(&first, &pinned, false).is_err(), "a hidden repository was taken for a deleted image");
         answer_with(&cluster, 503)?;
+        ensure!(pull(&first, &pinned, false).is_err(), "a pod without the login got the image");
         pull(&first, &pinned, true)?;
         ensure!(pull(&second, &pinned, true).is_err(), "a node without a proof got the image");
         ensure!(documents(second.peer.store()) + documents(cluster.seed.store()) == 0);

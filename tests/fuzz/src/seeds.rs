@@ -252,7 +252,7 @@ pub fn scheduler() -> Seeds {
         repository: "app".into(),
         authorization: "Bearer token".into(),
         lives_ms: 1000,
-        manager_grant: Vec::new(),
+        ..Default::default()
     };
     let order = of_scheduler::PreheatRequest {
         job: "1".into(),

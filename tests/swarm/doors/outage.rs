@@ -5,9 +5,11 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use d7y_peer::Config;
+use d7y_proto::local::{KeepImage, KeptDocument, PutLogin};
 use d7y_transfer::{Open, Opened, Purpose};
 use d7y_types::{FileRef, Sha256Digest};
 use parking_lot::Mutex;
+use prost::Message as _;
 use serde_json::json;
 
 use super::registry::digest;
@@ -74,11 +76,38 @@ impl Site {
         peer
     }
 
-    /// True if the peer gives a member the document with this body.
-    async fn gives(&self, peer: &Peer, repository: &str, body: &str) -> bool {
+    fn name_of(&self, repository: &str, body: &str) -> FileRef {
         let fields =
             ["d7y document 1".into(), format!("{}/{repository}", self.registry.address), digest(body)];
-        let open = Open::new(FileRef::imported(Sha256Digest::of_fields(fields)));
+        FileRef::imported(Sha256Digest::of_fields(fields))
+    }
+
+    /// Stores a public document on the peer, as if a member had sent it long ago or just now.
+    fn plant(&self, peer: &Peer, repository: &str, body: &str, is_old: bool) {
+        let document = KeptDocument {
+            repository: format!("{}/{repository}", self.registry.address),
+            body: body.into(),
+            is_public: true,
+            served_at: if is_old { 0 } else { u64::MAX },
+            is_hearsay: true,
+        };
+        let name = format!("traces/document-{}", self.name_of(repository, body).task().to_hex());
+        std::fs::write(peer.store.join(name), document.encode_to_vec()).unwrap();
+    }
+
+    /// The kubelet's pull of the image by its digest. An empty password stands for no login.
+    fn kubelet_pull(&self, repository: &str, password: &str) -> PutLogin {
+        PutLogin {
+            image: format!("{}/{repository}@{}", self.registry.address, digest(&image()[1].1)),
+            username: if password.is_empty() { String::new() } else { "robot".into() },
+            password: password.into(),
+            ..PutLogin::default()
+        }
+    }
+
+    /// True if the peer gives a member the document with this body.
+    async fn gives(&self, peer: &Peer, repository: &str, body: &str) -> bool {
+        let open = Open::new(self.name_of(repository, body));
         let mut stream = peer.opening("member", &Open { purpose: Purpose::Document, ..open }).await;
         matches!(stream.next(SOON).await.unwrap(), Opened::Index(_))
     }
@@ -144,4 +173,63 @@ async fn a_private_manifest_stays_on_its_node_and_needs_the_login() {
     *site.status.lock() = "404";
     assert_eq!(pull(&first, "private", "", 1).await, [404]);
     assert_eq!(pull(&first, "private", LOGIN, 3).await, [200; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kubelet_gets_a_private_image_only_with_the_login_of_the_last_pull() {
+    let site = Site::start().await;
+    *site.status.lock() = "503";
+    for (name, accepted) in [("with-secret", "right"), ("with-own-login", "")] {
+        let (node, earlier) = (site.peer(name, |_| {}).await, site.kubelet_pull("private", accepted));
+        let documents = image()[1..3].iter().map(|(_, body)| body.clone().into_bytes()).collect();
+        let kept = KeepImage {
+            image: earlier.image.clone(),
+            documents,
+            login: (!accepted.is_empty()).then_some(earlier),
+        };
+        node.client.keep_image(kept, SOON).await.unwrap();
+        wait_for_documents(&node, 2).await;
+        for password in ["", "wrong", "right"] {
+            let recalled = node.client.recall_image(site.kubelet_pull("private", password), SOON).await;
+            assert_eq!(recalled.is_ok(), password == accepted, "{name} {password:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_public_document_serves_the_kubelet_and_not_the_mirror() {
+    let site = Site::start().await;
+    *site.status.lock() = "503";
+    let node = site.peer("node", |_| {}).await;
+    let strict = site
+        .peer("strict", |config| config.mirror.offline.public_for = std::time::Duration::ZERO.into())
+        .await;
+    for (peer, expected) in [(&node, true), (&strict, false)] {
+        image()[..3].iter().for_each(|(_, body)| site.plant(peer, "app", body, true));
+        assert_eq!(pull(peer, "app", "", 1).await, [503]);
+        assert_eq!(peer.client.recall_image(site.kubelet_pull("app", ""), SOON).await.is_ok(), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forged_public_manifest_opens_no_private_blob() {
+    let site = Site::start().await;
+    let node = site.peer("node", |_| {}).await;
+    assert_eq!(pull(&node, "private", LOGIN, 4).await, [200; 4]);
+    wait_for_documents(&node, 3).await;
+    // After a restart, the mirror does not know that the repository needs a login.
+    node.stop().await;
+    let (node, forged) = (site.peer("node", |_| {}).await, format!("{} ", image()[1].1));
+    *site.status.lock() = "503";
+    // No layer of `other` is on the node, so its manifest is served.
+    for repository in ["private", "other"] {
+        site.plant(&node, repository, &forged, false);
+        let mirror = node.running.mirror.unwrap();
+        let manifest = ask(mirror, &format!("GET /v2/{repository}/manifests/{}", digest(&forged))).await;
+        assert!(repository == "private" || manifest.status() == 200);
+        for (path, _) in &image()[2..] {
+            let blob = ask(mirror, &format!("GET /v2/{repository}/{path}")).await;
+            assert_ne!(blob.status(), 200, "{repository} {path}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 mod blobs;
 mod checks;
+mod grants;
 mod room;
 
 use std::net::Ipv4Addr;

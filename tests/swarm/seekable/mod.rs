@@ -1,6 +1,6 @@
 //! Layers whose chunks are read from the origin when they are wanted.
 
-mod nydus;
+pub mod nydus;
 
 use std::time::Duration;
 

@@ -19,8 +19,8 @@ use crate::layer::TestLayer;
 use crate::mirror::{LOGIN, mirrored, path, write_login};
 use crate::rig::{Cluster, FROM_ORIGIN, Peer};
 use crate::{SOON, blob_requests, refused};
-pub use bob::Bob;
-use bob::{key_of, pack_of};
+use bob::pack_of;
+pub use bob::{Bob, key_of};
 
 const RECEIVED: &str = "d7y_peer_received_bytes_total";
 const FROM_SEED: &str = "d7y_peer_received_bytes_total{source=\"seed\"}";

@@ -33,7 +33,7 @@ use d7y_identity::Identity;
 use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
 use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
-use d7y_types::{ChunkHash, Content, FileRef, Moment, PackId, TaskId};
+use d7y_types::{ChunkHash, Content, FailureCode, FileRef, Moment, PackId, TaskId};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -130,6 +130,36 @@ impl Access {
 
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.
     pub(crate) async fn key_by(&self, name: &Content, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
+        // A key that a node may have chosen is not remembered.
+        if self.is_read_by_node(name) {
+            return key::of_parts(&key::at_registry(&self.origin, name, kind, None).await?);
+        }
+        let key = self.remembered_key(name, kind).await;
+        if self.is_read_by_node(name) {
+            self.forget_key(name);
+        }
+        key
+    }
+
+    /// The same for the check of another peer's ticket. A node that could choose the key could also make the ticket.
+    async fn trusted_key_by(&self, name: &Content, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
+        if !self.is_read_by_node(name) {
+            let key = self.key_by(name, kind).await?;
+            if !self.is_read_by_node(name) {
+                return Ok(key);
+            }
+        }
+        let problem = "cannot check a ticket for this layer, because a node makes this peer's registry requests; \
+                       name a pull secret in the chart's value pullSecrets";
+        Err(OpenFailure::new(FailureCode::Unauthorized, problem))
+    }
+
+    /// True when a node may be choosing the registry's responses for this name (`docs/adr/0065`).
+    fn is_read_by_node(&self, name: &Content) -> bool {
+        blob_of(name).is_some_and(|blob| self.origin.has_node_delegate(&blob))
+    }
+
+    async fn remembered_key(&self, name: &Content, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
         let end = self.ends.cell(id_of(name));
         if kind == KeyKind::End {
             return key::of_parts(
@@ -151,7 +181,7 @@ impl Access {
     /// True when `fits` accepts a key that the registry of this name gives.
     async fn is_key_by(&self, name: &Content, fits: impl Fn(AccessKey) -> bool) -> Result<bool, OpenFailure> {
         for kind in KeyKind::of(name) {
-            if fits(self.key_by(name, *kind).await?) {
+            if fits(self.trusted_key_by(name, *kind).await?) {
                 return Ok(true);
             }
         }
@@ -265,7 +295,7 @@ impl Access {
         let id = blake3::keyed_hash(&layer.pack().table.0, &[&layer.digest().0[..], &[kind as u8]].concat());
         match self.indexed.cell(id).get_or_try_init(read).await? {
             Some(key) => Ok(*key),
-            None => self.key_by(layer.reference(), kind).await,
+            None => self.trusted_key_by(layer.reference(), kind).await,
         }
     }
 

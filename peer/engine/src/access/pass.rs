@@ -11,7 +11,6 @@ use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::watch;
 
 use super::Access;
-use crate::content::blob_of;
 use crate::failure::{OpenFailure, failed, unavailable};
 use crate::progress::{self, Progress, Provenance, WORKING_EVERY};
 
@@ -93,9 +92,7 @@ impl Pass {
         {
             let (access, suppliers) = (&check.access, &check.access.origin_reads.suppliers);
             // A key that another host has supplied would let that host choose it.
-            if suppliers.are_needed(name)
-                || blob_of(name).is_some_and(|blob| access.origin.has_delegate(&blob))
-            {
+            if suppliers.are_needed(name) || access.is_read_by_node(name) {
                 check.is_left_to_index = true;
                 return Ok(false);
             }

@@ -310,7 +310,7 @@ impl Access {
 }
 
 /// A repository with its registry.
-pub(super) fn place(name: &Content) -> String {
+pub(crate) fn place(name: &Content) -> String {
     format!("{}/{}", registry_host(name.host()), name.repository())
 }
 

@@ -10,14 +10,21 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A cluster runs at most 1,024 preheats, and each has two grants that are valid. Beyond this, the oldest are forgotten.
+/// A cluster runs at most 1,024 preheats, and each has four grants that are remembered. Beyond this, the oldest are forgotten.
 const MAX_DELEGATES: usize = 4096;
+/// A delegate is remembered for this long after its end, because its responses may still be arriving.
+const REMEMBERED_FOR: Duration = Duration::from_secs(300);
 
 /// A host that has a login which this process does not get.
 #[async_trait::async_trait]
 pub trait Delegate: fmt::Debug + Send + Sync {
     /// The error says why that host gave no response. A refusal is a response.
     async fn send(&self, request: DelegatedRequest) -> Result<DelegatedResponse, String>;
+
+    /// True if a node answers the requests. Unlike the manager, a node is not trusted with the responses.
+    fn is_of_node(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -61,7 +68,7 @@ struct RepositoryDelegate {
 impl Delegates {
     pub fn add(&self, registry: &str, repository: &str, delegate: Arc<dyn Delegate>, life: Duration) {
         let (mut all, now) = (self.0.lock(), Instant::now());
-        all.retain(|known| known.ends > now);
+        all.retain(|known| known.ends + REMEMBERED_FOR > now);
         if all.len() >= MAX_DELEGATES {
             all.remove(0);
         }
@@ -76,7 +83,15 @@ impl Delegates {
         found.map(|it| it.delegate.clone())
     }
 
-    pub fn remove(&self, delegate: &Arc<dyn Delegate>) {
-        self.0.lock().retain(|known| !Arc::ptr_eq(&known.delegate, delegate));
+    pub fn has_one_of_node(&self, registry: &str, repository: &str) -> bool {
+        let (all, now) = (self.0.lock(), Instant::now());
+        let mut recent = all.iter().filter(|it| it.ends + REMEMBERED_FOR > now && it.delegate.is_of_node());
+        recent.any(|it| it.registry.eq_ignore_ascii_case(registry) && it.repository == repository)
+    }
+
+    pub fn end(&self, delegate: &Arc<dyn Delegate>) {
+        for known in self.0.lock().iter_mut().filter(|known| Arc::ptr_eq(&known.delegate, delegate)) {
+            known.ends = Instant::now();
+        }
     }
 }

@@ -6,7 +6,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RETRY_AFTER, TRANSFER_ENCODING};
 
 /// The time for which the host asks us to stay away.
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let asked = headers.get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?, SystemTime::now()));
     let quotas = headers.get_all("ratelimit").into_iter().filter_map(|value| value.to_str().ok());
     let in_one_header = || quotas.flat_map(|value| value.split(',')).filter_map(until_reset).max();

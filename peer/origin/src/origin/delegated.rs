@@ -53,10 +53,9 @@ impl Origin {
         self.fetcher.delegates.add(registry, repository, delegate, life.min(MAX_LIFE));
     }
 
-    /// True when another host may be making the requests for this blob, and so could choose their responses.
-    pub fn has_delegate(&self, blob: &LayerRef) -> bool {
-        self.fetcher.tokens.logged_in.has(&blob.repository)
-            && self.fetcher.delegates.newest(&blob.registry.to_ascii_lowercase(), &blob.repository).is_some()
+    /// True when a node may be making the requests for this blob, and so could choose their responses.
+    pub fn has_node_delegate(&self, blob: &LayerRef) -> bool {
+        self.fetcher.delegates.has_one_of_node(&blob.registry, &blob.repository)
     }
 
     /// Requests a blob, a manifest or the tags for another host, with this origin's login. A blob's redirect is passed on.

@@ -25,7 +25,7 @@ use crate::registry::token::{Target, Tokens};
 /// Manifests and configs have some KiB; registries refuse manifests of more than 4 MiB.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// Indexes and manifests that are understood (OCI image specification 1.1; Docker image manifest v2, schema 2).
-pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
+pub const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.docker.distribution.manifest.v2+json";
@@ -108,7 +108,7 @@ impl Fetcher {
         delegated.unwrap_or_else(|| Err(self.tokens.explain(target, error)))
     }
 
-    /// `None` if the repository has no delegate. One that refuses a blob is removed, and the next is asked.
+    /// `None` if the repository has no delegate. One that refuses a blob ends, and the next is asked.
     async fn get_delegated(
         &self,
         target: Target<'_>,
@@ -128,7 +128,7 @@ impl Fetcher {
             if !matches!((&reply, ask.object), (Err(OriginError::Unauthorized { .. }), Object::Blob(_))) {
                 return Some(reply);
             }
-            self.delegates.remove(&delegate);
+            self.delegates.end(&delegate);
         }
     }
 

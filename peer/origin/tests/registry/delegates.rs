@@ -7,6 +7,7 @@ use d7y_origin::testing::{Access, FakeRegistry, Login, Turn};
 use d7y_origin::{Delegate, DelegatedRequest, DelegatedResponse, Login as Given, Origin};
 use d7y_types::ByteRange;
 
+use crate::logins::skip;
 use crate::{assert_reads, content, kind, origin, serving};
 
 const BASIC: Access = Access::Basic("robot", "hunter2");
@@ -20,6 +21,34 @@ impl Delegate for Holder {
     async fn send(&self, request: DelegatedRequest) -> Result<DelegatedResponse, String> {
         Ok(self.0.answer_delegated(&request).await)
     }
+}
+
+/// A node that refuses every request.
+#[derive(Debug)]
+struct Node;
+
+#[async_trait::async_trait]
+impl Delegate for Node {
+    async fn send(&self, _: DelegatedRequest) -> Result<DelegatedResponse, String> {
+        Ok(DelegatedResponse::bare(401, Default::default()))
+    }
+
+    fn is_of_node(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+async fn a_delegate_of_a_node_is_reported_until_some_time_after_its_end() {
+    let ((registry, layer), reader) = (serving(BASIC, 10).await, origin());
+    reader.add_delegate(&registry.host(), "app", holder(&registry, "hunter2"), LIFE);
+    reader.add_delegate(&registry.host(), "other", Arc::new(Node), LIFE);
+    assert!(!reader.has_node_delegate(&layer));
+    reader.add_delegate(&registry.host(), "app", Arc::new(Node), LIFE);
+    reader.probe(&layer).await.unwrap();
+    assert!(reader.has_node_delegate(&layer), "its refusal has ended it");
+    skip(301).await;
+    assert!(!reader.has_node_delegate(&layer));
 }
 
 fn holder(registry: &FakeRegistry, password: &str) -> Arc<Holder> {

@@ -22,7 +22,7 @@ fn hidden(password: &'static str) -> Access {
     Access::Token { login: Login::Hidden("robot", password), uses: 99 }
 }
 
-async fn skip(seconds: u64) {
+pub async fn skip(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(seconds)).await;
     tokio::time::resume();

@@ -45,7 +45,7 @@ impl Client {
         origin.for_visitor(&self.registry, self.authorization.as_deref().map(Login::shown))
     }
 
-    pub fn without_login(&self) -> Self {
+    fn without_login(&self) -> Self {
         Self { registry: self.registry.clone(), repository: self.repository.clone(), authorization: None }
     }
 }

@@ -4,8 +4,9 @@ use std::io;
 use std::time::Instant;
 
 use bytes::Bytes;
+use d7y_origin::MAX_LIFE;
 use d7y_origin::image::{ImageName, Outline, Version};
-use d7y_peer_engine::documents::{MAX_DOCUMENT_BYTES, age_of, digest_of};
+use d7y_peer_engine::documents::{MAX_DOCUMENT_BYTES, age_of};
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
@@ -41,7 +42,7 @@ impl Mirror {
     ) -> Option<Manifest> {
         let version = name.parse().map_or_else(|_| Version::Tag(name.to_owned()), Version::Digest);
         let name = client.image(version);
-        let found = outage::find(&self.services, &name).await?;
+        let found = outage::find(&self.services, &name, self.config.offline.public_for.get()).await?;
         let outline = Outline::of(&found.body)?;
         let is_public = found.is_public && !self.admissions.needs_login(client);
         // During an outage nothing can check a login that this mirror has not seen before.
@@ -55,13 +56,14 @@ impl Mirror {
             return None;
         }
         match is_public {
-            true => self.admissions.admit(&client.without_login()),
+            // This is no admission, because another peer may have made the manifest up.
+            true => _ = self.kept_public.lock().put(client.place(), Instant::now()),
             false => self.admit(client),
         }
         self.expect_config(&outline, ConfigSource::Kept);
         self.services.metrics.offline_answers.inc();
         let given = Instant::now().checked_sub(age_of(&found)).unwrap_or_else(Instant::now);
-        let (digest, length) = (digest_of(&found.body), found.body.len() as u64);
+        let (digest, length) = (Sha256Digest::of(&found.body), found.body.len() as u64);
         Some(Manifest {
             digest,
             media_type: outline.media_type,
@@ -71,11 +73,26 @@ impl Mirror {
         })
     }
 
-    /// The config of a kept manifest, for a client that is admitted to its repository.
+    /// The length of a blob that any client may have, because a kept public manifest has just named it and it is not private.
+    pub(super) async fn public_size(&self, client: &Client, digest: Sha256Digest) -> Option<u64> {
+        let served = self.kept_public.lock().get(&client.place()).copied()?;
+        if served.elapsed() >= MAX_LIFE || self.admissions.needs_login(client) {
+            return None;
+        }
+        let (size, name) =
+            (self.admissions.noted_size(client, digest)?, client.image(Version::Digest(digest)));
+        let is_open = self.kept_config(client, digest).await.is_some()
+            || self.services.engine.documents.is_blob_open(&name, digest).await;
+        is_open.then_some(size)
+    }
+
+    /// The config of a kept manifest. A private one needs the registry's admission of the client.
     pub(super) async fn kept_config(&self, client: &Client, digest: Sha256Digest) -> Option<Bytes> {
         let source = self.configs.lock().get(&digest).copied();
         source.filter(|source| *source == ConfigSource::Kept)?;
-        Some(outage::find(&self.services, &client.image(Version::Digest(digest))).await?.body.into())
+        let name = client.image(Version::Digest(digest));
+        let found = outage::find(&self.services, &name, self.config.offline.public_for.get()).await?;
+        (found.is_public || self.admissions.size(client, digest).is_some()).then(|| found.body.into())
     }
 
     /// Passes on the parts of a blob, and keeps the blob if it is a config and passes as a whole.
@@ -119,6 +136,10 @@ impl Mirror {
 }
 
 impl Client {
+    fn place(&self) -> (String, String) {
+        (self.registry.clone(), self.repository.clone())
+    }
+
     fn image(&self, version: Version) -> ImageName {
         ImageName { registry: self.registry.clone(), repository: self.repository.clone(), version }
     }
