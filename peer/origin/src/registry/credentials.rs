@@ -39,6 +39,11 @@ pub enum Login {
 }
 
 impl Login {
+    /// The login in one entry of a Docker configuration's `auths`.
+    pub fn of_docker_entry(entry: &serde_json::Value) -> Option<Self> {
+        AuthEntry::deserialize(entry).ok()?.credentials().ok()?
+    }
+
     /// The login in a client's `Authorization`. A password (RFC 7617) is taken out of it, so that a token service can be shown it.
     pub fn shown(authorization: &str) -> Self {
         let password = || {
