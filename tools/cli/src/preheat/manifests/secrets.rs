@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_kubernetes::is_node_name;
-use d7y_origin::Login;
 use d7y_origin::image::ImageName;
+use d7y_origin::{Login, covers};
 use serde_json::Value;
 
 use super::pods::{fields, items, text};
@@ -63,7 +63,11 @@ impl PullSecrets {
             let name = format!("{namespace}/{secret}");
             match get("Secret", namespace, &secret).await {
                 Some(secret) => entries.extend(fields(&logins_in(&secret)).filter_map(|(key, entry)| {
-                    Some(PullSecret { name: name.clone(), key: key.to_owned(), login: login_of(entry)? })
+                    Some(PullSecret {
+                        name: name.clone(),
+                        key: key.to_owned(),
+                        login: Login::of_docker_entry(entry)?,
+                    })
                 })),
                 None => eprintln!(
                     "d7y: not using the pull secret {name}, which is missing or which this command may not read"
@@ -79,16 +83,8 @@ pub fn matches(key: &str, image: &ImageName) -> bool {
     let key = key.split_once("://").map_or(key, |(_, rest)| rest);
     let (host, path) = key.split_once('/').unwrap_or((key, ""));
     let path = path.strip_prefix("v1/").or_else(|| path.strip_prefix("v2/")).unwrap_or(path);
-    let [(patterns, port), (labels, own_port)] = [host, image.registry.as_str()].map(|host| {
-        let (name, port) = host.split_once(':').unwrap_or((host, ""));
-        (Vec::from_iter(name.split('.')), port)
-    });
-    let fits =
-        |(pattern, label): (&&str, &&str)| glob::Pattern::new(pattern).is_ok_and(|it| it.matches(label));
-    let is_match =
-        port == own_port && patterns.len() == labels.len() && patterns.iter().zip(&labels).all(fits);
     let is_hub = host == "index.docker.io" && image.registry == "docker.io";
-    (is_match || is_hub || host == image.registry) && image.repository.starts_with(path)
+    (is_hub || host == image.registry || covers(host, &image.registry)) && image.repository.starts_with(path)
 }
 
 /// The logins of a Secret by their keys.
@@ -99,15 +95,6 @@ fn logins_in(secret: &Value) -> Value {
             .ok()
     };
     file(".dockerconfigjson").map(|it| it["auths"].clone()).or_else(|| file(".dockercfg")).unwrap_or_default()
-}
-
-fn login_of(entry: &Value) -> Option<Login> {
-    match entry["auth"].as_str().filter(|auth| !auth.is_empty()) {
-        Some(auth) => Some(Login::shown(&format!("Basic {}", auth.trim()))),
-        None => {
-            Some(Login::Password { user: text(&entry["username"])?, password: text(&entry["password"])? })
-        }
-    }
 }
 
 fn named_by(object: &Value) -> Vec<String> {
