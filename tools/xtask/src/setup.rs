@@ -12,7 +12,7 @@ use crate::{cache, console, packages, run};
 /// The last nerdctl whose module and dependencies a module proxy is known to answer for.
 const NERDCTL: &str = "2.1.2";
 /// As a build without linker flags says it.
-const CONTAINERD: &str = "2.4.2+unknown";
+const CONTAINERD: &str = "2.4.4+unknown";
 /// What containerd 2.x needs for user namespaces (1.2); Debian 12 has 1.1.
 const RUNC: &str = "1.3.3";
 
