@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
@@ -46,6 +46,15 @@ impl BlobLinks {
     /// True if containerd has only a link for this blob.
     pub async fn has(&self, blob: Sha256Digest) -> bool {
         self.store.has_link(blob).await
+    }
+
+    /// Has the snapshotter download a linked blob, by reading its first byte. That waits for a snapshotter that is down.
+    ///
+    /// # Errors
+    /// containerd does not answer, or the download has failed.
+    pub async fn download(&self, blob: Sha256Digest) -> io::Result<()> {
+        let path = self.store.path().await.map_err(io::Error::other)?.join(blob.to_hex());
+        tokio::task::spawn_blocking(move || File::open(path)?.read(&mut [0]).map(drop)).await?
     }
 
     pub(crate) fn store(&self) -> &BlobDirectory {

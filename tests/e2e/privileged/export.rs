@@ -23,10 +23,11 @@ use super::complete::{for_second_layer, not_found};
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without, expire_proofs};
 use super::status::d7y;
+use super::switch::{containerd_command, repair};
 use crate::images::{Data, STAY};
 use crate::stage::{
-    SOON, UNLIMITED, fails_with, in_lab, layer_bytes, node, options, printed, push, serving, serving_data,
-    start, start_with, wait_complete, wait_until, with_nerdctl,
+    SOON, UNLIMITED, fails_with, in_lab, layer_bytes, node, options, printed, push, restart_containerd,
+    serving, serving_data, start, start_with, wait_complete, wait_until, with_nerdctl,
 };
 
 const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
@@ -129,6 +130,21 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         let images = output(&mut other.ctr(&["images", "ls", "-q"]))?;
         ensure!(images.lines().any(|line| line == image), "{image} is not in {images}");
         Ok(())
+    })
+}
+
+#[test]
+fn images_outside_kubernetes_can_be_pushed_after_its_switch_to_overlayfs() -> Result<()> {
+    with_nerdctl(|lab, client| {
+        let (data, cluster, wanted) = serving_data(lab, 4, 400_000)?;
+        let mut lazy = node(&cluster, lab, "node", &[], &[])?;
+        client.pull(&lazy.node, &wanted)?;
+        ensure!(data.image.layers.iter().all(|(digest, _)| is_link(&lazy.node, digest)));
+        containerd_command(lab, &lazy, &["config", "--undo", "--keep-plugin"])?;
+        restart_containerd(lab, &mut lazy)?;
+        repair(lab, &lazy)?;
+        ensure!(blobs_in(&lazy.node, &lazy.node.namespace, &data.image)? == data.image.layers.len());
+        leaves(lab, &lazy.node, &wanted.reference.to_string(), &data.image)
     })
 }
 

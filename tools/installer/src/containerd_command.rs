@@ -8,7 +8,7 @@ use clap::Subcommand;
 
 use crate::containerd::{
     Api, CriSettings, DEFAULT_CONFIG, DEFAULT_PROGRAM, DEFAULT_ROOT, DEFAULT_SOCKET, Edit, Installation,
-    Layout, Outcome, Record, Stanza, UserNamespaces, Version, dump, repair,
+    Layout, NAME, Outcome, Record, Stanza, UserNamespaces, Version, dump, repair,
 };
 use crate::doctor;
 
@@ -26,6 +26,7 @@ enum Command {
     ///
     /// Images that have a container, the pause image and images that exist only on this node are copied from their old snapshotter.
     /// Other images that cannot be unpacked are removed, so that the kubelet pulls them again. Restart containerd with its new configuration first.
+    /// After a switch away from d7y, the images of other namespaces get their blobs, with up to five minutes for each.
     Repair(RepairArgs),
 }
 
@@ -109,8 +110,18 @@ fn repair_images(args: RepairArgs) -> Result<ExitCode> {
     };
     let settings = CriSettings::of(&dump(&program, &config)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let changes = runtime.block_on(async { repair::all(&Api::connect(&socket).await?, &settings).await })?;
-    changes.iter().for_each(|change| eprintln!("+ {change}"));
+    let changes = runtime.block_on(async {
+        let api = Api::connect(&socket).await?;
+        if settings.snapshotter != NAME
+            && let Err(error) = repair::download_linked_blobs(&api).await
+        {
+            eprintln!("warning: {error:#}; run `d7y image fetch` before you save or push its images");
+        }
+        repair::all(&api, &settings).await
+    });
+    // A read of a link may still wait.
+    runtime.shutdown_background();
+    changes?.iter().for_each(|change| eprintln!("+ {change}"));
     eprintln!("All images of Kubernetes can start with the snapshotter {}.", settings.snapshotter);
     Ok(ExitCode::SUCCESS)
 }

@@ -26,6 +26,8 @@ const KEY_PREFIX: &str = "extract-d7y";
 const VIEW_ATTEMPTS: u32 = 10;
 /// How long the CRI plugin gets to notice a change. It is no error if it takes longer.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(10);
+/// The wait for one blob. A read of a link has no limit of its own while the snapshotter is down.
+const BLOB_DEADLINE: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The stranded images that are copied.
@@ -37,6 +39,22 @@ pub enum Keep {
     Unused,
     /// None, because their snapshotter is down. All images from a registry are removed, so that their containers can restart.
     Nothing,
+}
+
+/// Replaces the links of images outside Kubernetes with their blobs. Those images stay with d7y, and could not be saved or pushed once
+/// their links are gone.
+pub async fn download_linked_blobs(api: &Api) -> Result<()> {
+    let links = api.blob_links();
+    for api in api.namespaces().await?.iter().filter(|api| !api.is_kubernetes()) {
+        for blob in api.blobs().await?.keys().filter_map(|digest| digest.parse().ok()) {
+            if links.has(blob).await {
+                let failed = || format!("failed to download {blob} for the namespace {}", api.namespace());
+                let download = tokio::time::timeout(BLOB_DEADLINE, links.download(blob)).await;
+                download.with_context(failed)?.with_context(failed)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Lets another snapshotter download the blobs for which containerd has only d7y's links, in all namespaces.
