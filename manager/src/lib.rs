@@ -157,7 +157,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         origin,
         config: config.clone(),
         metrics,
-        failures: preheat::Failures::default(),
+        failures: preheat::RecentFailures::default(),
         health: health.clone(),
         logins: auth::Logins::new(),
         searcher: searcher::Searcher::default(),

@@ -44,7 +44,7 @@ pub(crate) struct Manager {
     /// As at the start.
     pub config: Config,
     pub metrics: Metrics,
-    pub failures: crate::preheat::Failures,
+    pub failures: crate::preheat::RecentFailures,
     pub health: Health,
     pub logins: Logins,
     pub spans: Spans,

@@ -2,27 +2,19 @@
 //!
 //! An order has only an encrypted [`Handle`], so the documents pass neither the scheduler nor the database.
 
-use std::num::NonZeroUsize;
-use std::sync::Arc;
-
-use d7y_origin::image::{Image, ImageName, Platform, Version};
+use d7y_origin::image::{ImageName, Platform, Version};
 use d7y_proto::local::KeepImage;
 use d7y_proto::manager::{DocumentsRequest, documents_server};
 use d7y_types::Sha256Digest;
-use lru::LruCache;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::OnceCell;
 use tonic::{Request, Response, Status};
 
+use super::known_documents::bodies_of;
 use super::resolve::{Reader, ResolveError};
 use crate::manager::{App, Manager};
 
 /// The associated data of a handle, so that no other encrypted value is taken for one.
 const PURPOSE: &str = "documents for peers";
-const MAX_IMAGES: NonZeroUsize = NonZeroUsize::new(128).expect("not zero");
-/// For all documents of one image. Usual ones have a few KiB.
-const MAX_IMAGE_BYTES: usize = 1 << 20;
 
 /// The right to the documents of one variant of a job.
 #[derive(Serialize, Deserialize)]
@@ -39,28 +31,6 @@ pub(super) struct Handle {
 impl Handle {
     pub fn seal(&self, manager: &Manager) -> Option<Vec<u8>> {
         manager.vault.seal_bytes(PURPOSE, serde_json::to_vec(self).ok()?).ok()
-    }
-}
-
-type Bodies = Arc<OnceCell<Vec<Vec<u8>>>>;
-
-/// The documents of recently resolved images, by the digests of their root and their manifest.
-#[derive(Debug)]
-pub(crate) struct KnownDocuments(Mutex<LruCache<[Sha256Digest; 2], Bodies>>);
-
-impl Default for KnownDocuments {
-    fn default() -> Self {
-        Self(LruCache::new(MAX_IMAGES).into())
-    }
-}
-
-impl KnownDocuments {
-    pub(super) fn add(&self, image: Image) {
-        let _ = self.of(image.root, image.manifest).set(bodies_of(image));
-    }
-
-    fn of(&self, root: Sha256Digest, manifest: Sha256Digest) -> Bodies {
-        self.0.lock().get_or_insert([root, manifest], Arc::default).clone()
     }
 }
 
@@ -84,9 +54,4 @@ impl documents_server::Documents for Documents {
         let documents = known.get_or_try_init(resolve).await.map_err(failed)?.clone();
         Ok(Response::new(KeepImage { image, documents, login: None }))
     }
-}
-
-fn bodies_of(image: Image) -> Vec<Vec<u8>> {
-    let fits = image.documents.iter().map(Vec::len).sum::<usize>() <= MAX_IMAGE_BYTES;
-    if fits { image.documents } else { Vec::new() }
 }

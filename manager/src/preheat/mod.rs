@@ -19,6 +19,7 @@ mod fleet;
 pub(crate) mod follow;
 mod grants;
 mod holdings;
+mod known_documents;
 mod node_logins;
 mod nodes;
 mod order;
@@ -26,6 +27,7 @@ pub(crate) mod pending_pods;
 mod place;
 mod placed;
 mod pod_models;
+mod recent_failures;
 mod request;
 mod resolve;
 mod run;
@@ -35,14 +37,15 @@ mod warm_up;
 
 pub(crate) use carry_on::CarryOn;
 pub(crate) use content::{JobContent, Variant};
-pub(crate) use documents::{Documents, KnownDocuments};
-pub(crate) use failures::Failures;
+pub(crate) use documents::Documents;
 pub(crate) use grants::Registries;
 pub(crate) use holdings::{Holdings, announced};
+pub(crate) use known_documents::KnownDocuments;
 pub(crate) use order::{
     CANCELLED, DEFAULT_TIMEOUT, Keyring, MAX_TIMEOUT, NEWEST_JOBS, OUT_OF_TIME, REMOVAL, Terms, Unwished,
     Wish, is_removal, unknown_cluster,
 };
+pub(crate) use recent_failures::RecentFailures;
 pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, RequestPart, pin_end};
 pub(crate) use resolve::Reader;
 pub(crate) use schedules::{MAX_CRON_BYTES, next_time};

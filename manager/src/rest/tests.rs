@@ -71,7 +71,7 @@ impl Api {
             origin: Origin::new(OriginConfig::default()).unwrap(),
             config,
             metrics: Metrics::default(),
-            failures: crate::preheat::Failures::default(),
+            failures: crate::preheat::RecentFailures::default(),
             health: Health::new(),
             logins: crate::auth::Logins::new(),
             spans: Spans::default(),

@@ -24,8 +24,7 @@ use parking_lot::Mutex;
 
 use self::admission::{Admissions, Client};
 use self::clients::{is_from_containerd, location_for_ollama};
-use self::kept::ConfigSource;
-use self::manifests::Manifests;
+use self::manifests::{ConfigSource, Manifests};
 use self::paths::{MirrorPath, MirrorRequest};
 use self::silence::SilentRegistries;
 use crate::config::MirrorConfig;

@@ -14,16 +14,8 @@ use http::StatusCode;
 
 use super::Mirror;
 use super::admission::Client;
-use super::manifests::Manifest;
+use super::manifests::{ConfigSource, Manifest};
 use crate::front::outage;
-
-/// The source of a config that a client is about to request.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ConfigSource {
-    Registry,
-    /// Its manifest was a kept one.
-    Kept,
-}
 
 impl Mirror {
     pub(super) fn keep_manifest(&self, client: &Client, body: &[u8]) {

@@ -26,6 +26,14 @@ const MAX_WORD_BYTES: usize = 255;
 /// After this time a registry that did not answer a HEAD is tried with one again. The fault may have been temporary, and GETs count as pulls.
 const LACK_OF_HEAD_STANDS: Duration = Duration::from_secs(3600);
 
+/// The source of a config that a client is about to request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ConfigSource {
+    Registry,
+    /// Its manifest was a kept one.
+    Kept,
+}
+
 #[derive(Default)]
 pub struct Manifests(Mutex<Kept>);
 
