@@ -20,8 +20,7 @@ use serde_json::json;
 
 use super::order::{Keyring, Unwished, Wish};
 use super::request::PreheatArgs;
-use super::schedules::malformed;
-use super::tags::{self, Followed, Pace, ScheduleArgs};
+use super::tags::{self, Followed, Pace, ScheduleArgs, malformed};
 use super::warm_up::{NOBODY, TIMEOUT};
 use crate::auth::reach::Reach;
 use crate::manager::Manager;

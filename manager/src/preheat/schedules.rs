@@ -13,7 +13,7 @@ use serde_json::json;
 use super::follow::{MAX_ENTRIES, POLL_EVERY};
 use super::order::{Keyring, Unwished, Wish};
 use super::request::PreheatArgs;
-use super::tags::{self, Followed, Pace, ScheduleArgs};
+use super::tags::{self, Followed, Pace, ScheduleArgs, malformed};
 use crate::auth::permission::{Permission, Resource};
 use crate::auth::reach::Reach;
 use crate::auth::rights::{Rights, may_act_unattended};
@@ -177,10 +177,6 @@ impl Manager {
             Wish { clusters, is_kept: false, ..Wish::new(args, format!("schedule {}", row.id), timeout) };
         self.plan(user.id, &Reach::of(&user), wish).await
     }
-}
-
-pub(super) fn malformed() -> Unwished {
-    Unwished::Conflict("the schedule's database record is malformed; create the schedule again".into())
 }
 
 /// Looks at once, and then after each pause in which fewer than `at_once` looks are running.

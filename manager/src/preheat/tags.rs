@@ -227,6 +227,10 @@ pub(crate) fn is_metadata(tag: &str) -> bool {
     tag.starts_with("sha256-") || tag.strip_prefix("d7y-").is_some_and(is_index)
 }
 
+pub(super) fn malformed() -> Unwished {
+    Unwished::Conflict("the schedule's database record is malformed; create the schedule again".into())
+}
+
 pub(crate) fn hash(tag: &str) -> String {
     Sha256Digest::of_fields([tag.to_owned()]).to_hex()[..12].to_owned()
 }
