@@ -25,10 +25,10 @@ async fn note_of(manager: &Manager, url: &str, more: Value) -> String {
 async fn what_is_wrong_is_said_in_one_sentence() {
     let manager = Manager::fresh(|_| {}).await;
     let registry = with_image(FakeRegistry::start().await);
-    let access = Access::Token { login: Login::Password("robot", "secret"), uses: 100 };
+    let access = Access::Token { login: Login::Password("robot", "hunter2"), uses: 100 };
     let private = with_image(FakeRegistry::start_with(access, Ending::Orderly).await);
     let (open, closed) = (registry.host(), private.host());
-    let login = json!({ "username": "robot", "password": "secret" });
+    let login = json!({ "username": "robot", "password": "hunter2" });
     let wrong = json!({ "username": "robot", "password": "guess" });
     let table = [
         (format!("{open}/app:2"), json!({}), "has no image 2 in app"),
@@ -41,9 +41,9 @@ async fn what_is_wrong_is_said_in_one_sentence() {
     for (url, more, expected) in table {
         let note = note_of(&manager, &url, more).await;
         assert!(note.contains(expected), "{url}: {note}");
-        assert!(!note.contains("secret") && !note.contains("guess"), "{note}");
+        assert!(!note.contains("hunter2") && !note.contains("guess"), "{note}");
     }
-    let stored = json!({ "registry": closed, "username": "robot", "password": "secret" });
+    let stored = json!({ "registry": closed, "username": "robot", "password": "hunter2" });
     manager.post("/api/v1/registry-credentials", &stored).await;
     let note = note_of(&manager, &format!("{closed}/app:1"), json!({})).await;
     assert!(note.contains("no scheduler"), "the stored credential is used: {note}");
