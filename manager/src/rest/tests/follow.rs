@@ -51,7 +51,7 @@ impl Follower {
         for job in jobs.iter().rev().skip(self.jobs) {
             let terms = Terms::of(job).unwrap();
             assert_eq!(terms.keep_seconds, 0);
-            tags.push(terms.args.url.split_once("/app:").unwrap().1.to_owned());
+            tags.push(terms.args.url.split_once("/app").unwrap().1.trim_start_matches(':').to_owned());
         }
         self.jobs = jobs.len();
         tags
@@ -109,7 +109,7 @@ async fn follow_preheats_a_plain_tag_whenever_it_moves() {
             vec![("docker-content-digest", digest.clone())],
             String::new(),
         )]);
-        assert_eq!(follower.after(30).await, Vec::from_iter(is_new.then(|| format!("main@{digest}"))));
+        assert_eq!(follower.after(30).await, Vec::from_iter(is_new.then(|| format!("@{digest}"))));
     }
     assert!(follower.registry.seen().iter().all(|seen| seen.method == Method::HEAD));
 }
