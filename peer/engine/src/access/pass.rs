@@ -11,6 +11,7 @@ use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::watch;
 
 use super::Access;
+use crate::content::can_be_supplied;
 use crate::failure::{OpenFailure, failed, unavailable};
 use crate::progress::{self, Progress, Provenance, WORKING_EVERY};
 
@@ -108,10 +109,14 @@ impl Pass {
                 admitted = admitting => admitted,
                 _ = progress::outcome(progress.clone()) => return Ok(false),
             };
-            check.is_left_to_index = matches!(
-                admitted,
-                Err(Opening::Failed { code, .. }) if code == FailureCode::Unavailable || suppliers.have_supplied(name)
-            );
+            // A lent token may end between a layer's first bytes and its key. After a refusal the asker would download the layer too.
+            let needs_no_registry = |code| match code {
+                FailureCode::Unavailable => true,
+                FailureCode::Unauthorized if can_be_supplied(name) => true,
+                _ => suppliers.have_supplied(name),
+            };
+            check.is_left_to_index =
+                matches!(admitted, Err(Opening::Failed { code, .. }) if needs_no_registry(code));
             if check.is_left_to_index {
                 return Ok(false);
             }
