@@ -155,7 +155,7 @@ class Site:
         self.start(name, "peer", config)
 
     def await_peers(self, *names: str) -> None:
-        until("the peers", lambda: {peer["host_name"] for peer in self.as_root("peers")} >= set(names))
+        until("the peers", lambda: {peer["host_name"] for peer in self.as_root("peers?per_page=100")} >= set(names))
 
     @staticmethod
     def as_root(path: str) -> Any:
