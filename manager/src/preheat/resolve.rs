@@ -15,8 +15,8 @@ use super::order::Keyring;
 use crate::channels::chain;
 use crate::manager::Manager;
 
-pub(super) const LOGIN_ADVICE: &str = "the manager lacks a login that works; run `docker login` before `d7y preheat`, or, unless \
-    you are a tenant, name a pull secret in the chart's value pullSecrets or run `d7y registry-credential create`";
+pub(super) const LOGIN_ADVICE: &str = "the manager lacks a login that works; unless you are a tenant, name a pull secret in \
+    the chart's value pullSecrets or run `d7y registry-credential create`; `d7y preheat` also uses your `docker login`";
 
 /// The one for whom a registry is asked.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
