@@ -181,7 +181,7 @@ node:
   priorityClassName: system-node-critical
   # In host mode, a node that stops matching keeps d7y until you uninstall it there (docs/how-to/production.md).
   nodeSelector: {}
-  # The same applies here. Virtual nodes stay excluded.
+  # As with `nodeSelector`, a node that stops matching keeps d7y. Virtual nodes stay excluded.
   affinity: {}
   tolerations:
     - operator: Exists
