@@ -12,7 +12,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_memory::Reserved;
@@ -21,16 +20,14 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
-use self::share::{FIRST_RANGE_BYTES, Plan, Share};
-use crate::error::{OriginError, Wait};
+use self::share::{FIRST_RANGE_BYTES, Plan, RANGE_TIME, Share};
+use crate::error::OriginError;
 use crate::net::Host;
 
 /// Content up to this size gets one request from any server. Ranges would end no sooner.
 const SMALL_BYTES: u64 = 16 << 20;
-/// A range that is still arriving this long after its first byte has failed. It was planned to last a few seconds.
-const OVERDUE: Duration = Duration::from_secs(30);
 
 /// The bytes of a download in order, unverified. It ends after the last byte, or after an error.
 pub type BodyStream = BoxStream<'static, Result<Bytes, OriginError>>;
@@ -86,10 +83,11 @@ pub(crate) enum Fork {
 pub(crate) struct Ranged<R> {
     position: u64,
     size: u64,
-    /// Reads the rest once the ranges have failed. Until then it is only forked.
+    /// Reads all that follows the last range, once `share` is `None`. Until then it is only forked.
     rest: R,
-    /// `None` once the ranges have failed.
     share: Option<Share>,
+    /// The end of the first range, and the time by which it should have arrived.
+    first_due: (u64, Instant),
     /// Consecutive, from the position on.
     ranges: VecDeque<Section>,
     fetched: Option<Arc<dyn Fetched>>,
@@ -136,6 +134,7 @@ impl<R: Response> Ranged<R> {
             rest: first.fork(position..size, Fork::Rest),
             ranges: [Section::start(first, Run::Missing { end }, host.clone())].into(),
             share: Some(Share::new(host, connections, size - position)),
+            first_due: (end, Instant::now() + RANGE_TIME),
             fetched,
         };
         let next = async |mut it: Box<Self>| Ok(it.next().await?.map(|part| (part, it)));
@@ -143,20 +142,38 @@ impl<R: Response> Ranged<R> {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, OriginError> {
-        while self.share.is_some() {
+        loop {
             while self.ranges.pop_front_if(|range| range.end <= self.position).is_some() {}
             self.request_ranges();
-            let Some(first) = self.ranges.front_mut() else { return Ok(None) };
-            match first.parts.recv().await {
-                Some(Ok(part)) => {
-                    self.position += part.len() as u64;
-                    return Ok(Some(part));
-                }
-                Some(Err(error)) if error.is_outage() && !first.is_retry => self.retry_first().await,
-                ended => self.give_up_ranges(ended.and_then(Result::err)),
+            let (has_ranges, (first_end, due)) = (self.share.is_some(), self.first_due);
+            let Some(first) = self.ranges.front_mut() else {
+                return if self.position == self.size { Ok(None) } else { self.rest.read().await };
+            };
+            tokio::select! {
+                biased;
+                part = first.parts.recv() => match part {
+                    Some(Ok(part)) => {
+                        self.position += part.len() as u64;
+                        return Ok(Some(part));
+                    }
+                    Some(Err(error)) if error.is_outage() && has_ranges && !first.is_retry => self.retry_first().await,
+                    ended => self.give_up_ranges(ended.and_then(Result::err)),
+                },
+                () = sleep_until(due), if has_ranges && self.position < first_end => self.request_rest().await?,
             }
         }
-        self.rest.read().await
+    }
+
+    /// Requests all that follows the ranges in one response. The link is slow, or a scanner holds back each response.
+    async fn request_rest(&mut self) -> Result<(), OriginError> {
+        let start = self.ranges.back().map_or(self.size, |range| range.end);
+        let Some(share) = self.share.take().filter(|_| start < self.size) else { return Ok(()) };
+        self.rest = self.rest.fork(start..self.size, Fork::Rest);
+        let bytes = Box::pin(std::future::ready(self.rest.read().await?));
+        let end = self.rest.offset();
+        let first_part = self.rest.fork(start..end, Fork::Range);
+        self.ranges.push_back(Section::start(first_part, Run::Fetched { end, bytes }, share.host()));
+        Ok(())
     }
 
     /// Requests the rest of the first range again once the others have ended, because they may have been too many for the server.
@@ -267,9 +284,6 @@ async fn read_section(
         let coming = coming_bytes.load(Relaxed).saturating_sub(part.len() as u64);
         coming_bytes.store(coming, Relaxed);
         let _ = send.send(Ok(part));
-        let (first_byte, _) = open.get_or_insert_with(|| (Instant::now(), host.width.open_range()));
-        if first_byte.elapsed() > OVERDUE && coming > 0 {
-            return Err(OriginError::Timeout { host: host.name.clone(), wait: Wait::Body });
-        }
+        open.get_or_insert_with(|| host.width.open_range());
     }
 }

@@ -13,7 +13,7 @@ pub(super) const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// Each connection reads about this many ranges. On average they are half done, which delays the end by a tenth of the download's time.
 const RANGES_EACH: u64 = 5;
 /// A range lasts at most this long, so that a new number of connections soon takes effect.
-const RANGE_TIME: Duration = Duration::from_secs(5);
+pub(super) const RANGE_TIME: Duration = Duration::from_secs(5);
 /// It lasts at least this long, and eight response times.
 const SHORT_RANGE_TIME: Duration = Duration::from_millis(250);
 const RANGE_RESPONSES: u32 = 8;

@@ -1,11 +1,12 @@
 //! Downloads from a simulated origin, under a paused clock.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use d7y_memory::MemoryBudget;
 use futures_util::TryStreamExt;
 use parking_lot::Mutex;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
 
 use super::*;
 use crate::error::Speaker;
@@ -16,6 +17,7 @@ const PART: u64 = 128 << 10;
 const PERIOD: u64 = 251;
 static PATTERN: LazyLock<Bytes> = LazyLock::new(|| (0..PART + PERIOD).map(|n| (n % PERIOD) as u8).collect());
 const FIRST_BYTE: Duration = Duration::from_millis(30);
+const SCAN: Duration = Duration::from_secs(40);
 
 /// Rates are in MB/s.
 #[derive(Clone, Copy)]
@@ -31,8 +33,8 @@ struct Case {
     most_open: usize,
     /// Every range ends with an error at this many seconds, and new ones fail for a moment.
     outage: Option<u64>,
-    /// These responses, by the order of their requests, get 0.01 MB/s.
-    drips: fn(u64) -> bool,
+    /// A scanner holds these responses back, by the order of their requests. They get 0.01 MB/s for [`SCAN`].
+    is_scanned: fn(u64) -> bool,
 }
 
 const CLOUD: Case = Case {
@@ -43,7 +45,7 @@ const CLOUD: Case = Case {
     is_half_fetched: false,
     most_open: usize::MAX,
     outage: None,
-    drips: |_| false,
+    is_scanned: |_| false,
 };
 
 struct Server {
@@ -60,8 +62,8 @@ struct Simulated {
     server: Arc<Server>,
     rest: Range<u64>,
     kind: Fork,
-    /// The number of the request, once it is answered.
-    open: Option<(u64, Arc<()>)>,
+    /// The time until which the response is held back, once it has begun.
+    open: Option<(Instant, Arc<()>)>,
 }
 
 fn refusal(status: StatusCode) -> OriginError {
@@ -92,10 +94,9 @@ impl Response for Simulated {
                 sleep(FIRST_BYTE * 5).await;
                 return Err(refusal(StatusCode::SERVICE_UNAVAILABLE));
             }
-            self.open = Some((number, open.clone()));
+            self.open = Some((Instant::now() + SCAN * u32::from((case.is_scanned)(number)), open.clone()));
         }
-        let drips =
-            self.kind != Fork::Rest && self.open.as_ref().is_some_and(|(number, _)| (case.drips)(*number));
+        let drips = self.open.as_ref().is_some_and(|(until, _)| Instant::now() < *until);
         let (part, each) = if drips { (1024, 0.01) } else { (PART, case.each) };
         let (bytes, now) = (part.min(self.rest.end - self.rest.start), Instant::now());
         let sent_at = {
@@ -188,8 +189,9 @@ async fn ranges_fill_the_link_and_survive_faults() {
         ("an outage", Case { outage: Some(5), ..cloud }, 1, 120.0, 1.0, 450),
         ("a URL for one request", Case { mib: 256, expires: 0, ..cloud }, 1, 4.2, 1.0, 6),
         ("a URL that expires", Case { expires: 9, ..cloud }, 1, 9.0, 1.0, 350),
-        ("one range drips", Case { drips: |number| number == 100, ..cloud }, 1, 20.0, 1.0, 400),
-        ("every range drips", Case { mib: 256, drips: |_| true, ..cloud }, 1, 2.0, 1.01, 10),
+        // A response that delivers is never dropped, so each waits for one scan, and no byte is sent twice.
+        ("one range is scanned", Case { is_scanned: |number| number == 100, ..cloud }, 1, 20.0, 1.0, 400),
+        ("all are scanned", Case { mib: 256, is_scanned: |_| true, ..cloud }, 1, 2.0, 1.0, 2),
     ] {
         let (rate, copies, requests) = download(case, files, &memory).await;
         let line = format!("{what}: {rate} MB/s, {copies} copies, {requests} requests");
