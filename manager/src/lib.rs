@@ -225,10 +225,10 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     keep(tasks, "deleted nodes", tasks.shutdown().closing(), hosts.clone().keep_revoking_deleted_nodes());
     let warm_ups = WarmUpsServer::new(preheat::WarmUps(manager.clone()));
     let warm_ups = Gated::new(warm_ups.max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
-    let registries =
-        RegistriesServer::new(preheat::Registries::new(manager.clone(), tasks.shutdown().closing()));
+    let granted = Arc::new(preheat::Registries::new(manager.clone(), tasks.shutdown().closing()));
+    let (registries, documents) =
+        (RegistriesServer::from_arc(granted.clone()), DocumentsServer::from_arc(granted));
     let registries = Gated::new(registries.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
-    let documents = DocumentsServer::new(preheat::Documents(manager.clone()));
     let documents = Gated::new(documents.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
     let members = Members::new(manager, tasks.clone());
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use d7y_origin::image::ImageName;
 use d7y_origin::{MAX_LIFE, PullAccess};
 use d7y_proto::scheduler as wire;
-use d7y_types::Sha256Digest;
 
 use super::grants::Grant;
-use super::resolve::{Reader, ResolveError};
+use super::resolve::ResolveError;
 use crate::manager::Manager;
 
 /// How long after a failure the next attempt to renew comes, while the old token lives.
@@ -33,14 +32,13 @@ impl Access {
     pub async fn keep(
         &mut self,
         manager: &Manager,
-        reader: Reader,
-        (image, manifest): (&ImageName, Sha256Digest),
-        clusters: Vec<String>,
+        image: &ImageName,
+        right: Grant,
     ) -> Result<(), ResolveError> {
         if self.is_known && self.renew_at.is_none_or(|at| Instant::now() < at) {
             return Ok(());
         }
-        let (access, origin) = match manager.pull_access(reader, image, manifest, true).await {
+        let (access, origin) = match manager.pull_access(right.reader, image, right.manifest, true).await {
             Ok(found) => found,
             Err(error) if error.is_transient() && self.grant().is_some() => {
                 self.renew_at = Some(Instant::now() + RETRY_AFTER);
@@ -49,11 +47,7 @@ impl Access {
             Err(error) => return Err(error),
         };
         let (registry, repository) = (image.registry.clone(), image.repository.clone());
-        let mut grant = wire::PullGrant {
-            registry: registry.clone(),
-            repository: repository.clone(),
-            ..Default::default()
-        };
+        let mut grant = wire::PullGrant { registry, repository, ..Default::default() };
         let life = match access {
             PullAccess::Own => None,
             PullAccess::Token(token) => {
@@ -62,8 +56,7 @@ impl Access {
             }
             PullAccess::Password => {
                 let (ends, is_of_node) = (manager.clock.steady().plus(MAX_LIFE).0, origin.is_delegated());
-                let right = Grant { reader, registry, repository, manifest, clusters, ends, is_of_node };
-                grant.manager_grant = right.seal(manager).unwrap_or_default();
+                grant.manager_grant = Grant { ends: Some(ends), is_of_node, ..right }.seal(manager);
                 grant.authorization = "Bearer ".to_owned();
                 grant.is_of_node = is_of_node;
                 Some(MAX_LIFE)

@@ -1,4 +1,5 @@
 //! Makes the registry requests of a job's peers, where the registry issues no token that they may have (`docs/adr/0065`).
+//! It also gives them the image's index, manifest and config, which they keep for an outage (`docs/adr/0066`).
 //!
 //! A [`Grant`] is encrypted with the key that all replicas share, so each of them can answer without the job's row.
 
@@ -7,9 +8,10 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use d7y_identity::{Caller, Component};
-use d7y_origin::image::{ImageName, Version};
+use d7y_origin::image::{ImageName, Platform, Version};
 use d7y_origin::{DelegatedRequest, DelegatedResponse, Origin};
-use d7y_proto::manager::{GrantedRequest, registries_server};
+use d7y_proto::local::KeepImage;
+use d7y_proto::manager::{DocumentsRequest, GrantedRequest, documents_server, registries_server};
 use d7y_proto::scheduler::{RegistryRequest, RegistryResponse};
 use d7y_types::Sha256Digest;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -20,6 +22,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use super::known_documents::bodies_of;
 use super::resolve::Reader;
 use crate::manager::{App, Manager};
 
@@ -30,37 +33,39 @@ const MAX_RESPONSES: usize = 256;
 /// The grants whose working login is remembered. A manager drives 256 jobs, and each has two grants that are valid.
 const MAX_GRANTS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
-/// The right of some clusters' peers to read one repository with a job's logins. It contains no login.
+/// The right of some clusters' peers to the documents of one variant of a job. It contains no login.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Grant {
     pub reader: Reader,
-    pub registry: String,
-    pub repository: String,
-    /// The job's manifest, on which its logins are tried.
+    /// As the job names it.
+    pub image: String,
+    pub root: Sha256Digest,
+    /// The job's logins are tried on it.
     pub manifest: Sha256Digest,
+    /// `None` for an image without an index.
+    pub platform: Option<String>,
     pub clusters: Vec<String>,
-    /// In milliseconds of the replicas' steady clock.
-    pub ends: i64,
+    /// Until this time, the grant also opens the image's repository. In milliseconds of the replicas' steady clock.
+    pub ends: Option<i64>,
     /// A node may make the requests. The peers are told so, because that node can choose the responses.
     pub is_of_node: bool,
 }
 
 impl Grant {
-    /// `None` if the system gives no random numbers.
-    pub fn seal(&self, manager: &Manager) -> Option<Vec<u8>> {
-        manager.vault.seal_bytes(PURPOSE, serde_json::to_vec(self).expect("a grant is plain data")).ok()
+    /// Empty if the system gives no random numbers.
+    pub fn seal(&self, manager: &Manager) -> Vec<u8> {
+        let text = serde_json::to_vec(self).expect("a grant is plain data");
+        manager.vault.seal_bytes(PURPOSE, text).unwrap_or_default()
     }
 
-    fn allows(&self, caller: &Caller, request: &RegistryRequest, now: i64) -> bool {
-        now < self.ends
-            && self.registry.eq_ignore_ascii_case(&request.registry)
-            && self.repository == request.repository
-            && caller.may_act_as(Component::Peer)
-            && self.clusters.iter().any(|cluster| caller.may_join(cluster))
+    fn allows(&self, name: &ImageName, request: &RegistryRequest, now: i64) -> bool {
+        self.ends.is_some_and(|ends| now < ends)
+            && name.registry.eq_ignore_ascii_case(&request.registry)
+            && name.repository == request.repository
     }
 }
 
-/// The gRPC service.
+/// The two gRPC services.
 pub(crate) struct Registries {
     app: App,
     /// By the encrypted grant.
@@ -76,17 +81,23 @@ impl Registries {
         Self { app, origins, responses, closing }
     }
 
+    /// Returns the grant and its image by digest, if the grant is valid for this caller.
+    fn open(&self, sealed: &[u8], caller: &Caller) -> Option<(Grant, ImageName)> {
+        let grant: Grant = serde_json::from_slice(&self.app.vault.open_bytes(PURPOSE, sealed).ok()?).ok()?;
+        let name = ImageName { version: Version::Digest(grant.root), ..grant.image.parse().ok()? };
+        let is_member = grant.clusters.iter().any(|cluster| caller.may_join(cluster));
+        (is_member && caller.may_act_as(Component::Peer)).then_some((grant, name))
+    }
+
     async fn answer(&self, caller: Caller, asked: GrantedRequest) -> Result<DelegatedResponse, Status> {
         let (sealed, request) =
             (asked.grant.unwrap_or_default().manager_grant, asked.request.unwrap_or_default());
-        let opened = self.app.vault.open_bytes(PURPOSE, &sealed).ok();
-        let grant = opened.and_then(|text| serde_json::from_slice::<Grant>(&text).ok());
-        let Some(grant) = grant.filter(|grant| grant.allows(&caller, &request, self.app.clock.steady().0))
+        let (opened, now) = (self.open(&sealed, &caller), self.app.clock.steady().0);
+        let Some((Grant { reader, manifest, is_of_node, .. }, name)) =
+            opened.filter(|(grant, name)| grant.allows(name, &request, now))
         else {
             return Ok(DelegatedResponse::bare(403, HashMap::new()));
         };
-        let Grant { reader, registry, repository, manifest, is_of_node, .. } = grant;
-        let name = ImageName { registry, repository, version: Version::Digest(manifest) };
         let known = self.origins.lock().get_or_insert(sealed, Arc::default).clone();
         let find = || async {
             self.app.pull_access(reader, &name, manifest, is_of_node).await.map(|(_, origin)| origin)
@@ -122,6 +133,22 @@ impl registries_server::Registries for Registries {
     }
 }
 
+#[tonic::async_trait]
+impl documents_server::Documents for Registries {
+    async fn get(&self, request: Request<DocumentsRequest>) -> Result<Response<KeepImage>, Status> {
+        let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
+        let opened = self.open(&request.into_inner().handle, &caller);
+        let (grant, name) = opened.ok_or_else(|| Status::permission_denied("the grant is not valid"))?;
+        let Grant { reader, image, root, manifest, platform, .. } = grant;
+        let platform = platform.and_then(|text| text.parse().ok()).unwrap_or_else(Platform::own);
+        // Another replica may have resolved the job.
+        let resolve = || async { self.app.resolve(reader, &name, &platform).await.map(bodies_of) };
+        let known = self.app.documents.of(root, manifest);
+        let found = known.get_or_try_init(resolve).await.map_err(|it| Status::unavailable(it.sentence()))?;
+        Ok(Response::new(KeepImage { image, documents: found.clone(), login: None }))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::order::Keyring;
@@ -129,27 +156,31 @@ mod tests {
 
     #[test]
     fn a_grant_opens_one_repository_until_it_ends() {
-        let grant = Grant {
+        let mut grant = Grant {
             reader: Reader::of_user(1, Keyring::All),
-            registry: "R.example".into(),
-            repository: "app".into(),
+            image: "R.example/app:1".into(),
+            root: Sha256Digest([0; 32]),
             manifest: Sha256Digest([0; 32]),
+            platform: None,
             clusters: vec!["default".into()],
-            ends: 10,
+            ends: None,
             is_of_node: false,
         };
-        for (registry, repository, now, expected) in [
-            ("r.example", "app", 9, true),
-            ("r.example", "app", 10, false),
-            ("r.example", "app/other", 9, false),
-            ("r.example:5000", "app", 9, false),
+        let name: ImageName = grant.image.parse().unwrap();
+        for (ends, registry, repository, now, expected) in [
+            (Some(10), "r.example", "app", 9, true),
+            (Some(10), "r.example", "app", 10, false),
+            (Some(10), "r.example", "app/other", 9, false),
+            (Some(10), "r.example:5000", "app", 9, false),
+            (None, "r.example", "app", 9, false),
         ] {
+            grant.ends = ends;
             let request = RegistryRequest {
                 registry: registry.into(),
                 repository: repository.into(),
                 ..RegistryRequest::default()
             };
-            assert_eq!(grant.allows(&Caller::unknown(None), &request, now), expected, "{request:?} at {now}");
+            assert_eq!(grant.allows(&name, &request, now), expected, "{request:?} at {now}");
         }
     }
 }

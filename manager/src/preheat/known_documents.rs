@@ -1,4 +1,4 @@
-//! The index, manifest and config of the images that this manager has resolved last, which `documents` gives to peers.
+//! The index, manifest and config of the images that this manager has resolved last, which `grants` gives to peers.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

@@ -4,14 +4,12 @@
 //! `warm_up`, for the repositories to `follow`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
 //! The driver shows the `fleet` and its `nodes` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
 //! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs, and `failures` reports the failed ones.
-//! `grants` makes the registry requests of peers that get no token, and `node_logins` has a node make those of the manager.
-//! `documents` gives peers an image's manifest and config.
+//! `grants` gives peers an image's documents, and makes their registry requests if they get no token. `node_logins` has a node make those of the manager.
 //! Every step can be repeated by any manager, because all state is in the database or at the schedulers.
 
 mod access;
 mod carry_on;
 mod content;
-mod documents;
 mod driver;
 mod ending;
 mod failures;
@@ -37,7 +35,6 @@ mod warm_up;
 
 pub(crate) use carry_on::CarryOn;
 pub(crate) use content::{JobContent, Variant};
-pub(crate) use documents::Documents;
 pub(crate) use grants::Registries;
 pub(crate) use holdings::{Holdings, announced};
 pub(crate) use known_documents::KnownDocuments;

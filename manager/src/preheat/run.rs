@@ -17,7 +17,7 @@ use d7y_types::Sha256Digest;
 
 use super::access::Access;
 use super::content::JobContent;
-use super::documents::Handle;
+use super::grants::Grant;
 use super::order::{Keyring, Missed, OUT_OF_TIME, Terms, is_removal};
 use super::pending_pods::has_waited_enough;
 use super::place::Seen;
@@ -132,10 +132,8 @@ impl Run {
             false => self.resolve(manager, &image, &platforms).await?,
         };
         self.mismatch = platforms.iter().find_map(|platform| self.content.mismatch(platform));
-        let result = match (result, self.manifest()) {
-            (Ok(()), Some(manifest)) => {
-                self.access.keep(manager, self.reader(), (&image, manifest), names).await
-            }
+        let result = match (result, self.grant(0, names)) {
+            (Ok(()), Some(grant)) => self.access.keep(manager, &image, grant).await,
             (Ok(()), None) => {
                 let why = self.content.first_unavailable().unwrap_or_default().to_owned();
                 // Without a scheduler, the nodes' platforms are not known yet.
@@ -337,12 +335,13 @@ impl Run {
         Ok(Ok(()))
     }
 
-    /// The handle with which peers get a variant's documents. `None` for files.
-    fn documents_handle(&self, manager: &Manager, variant: usize) -> Option<Vec<u8>> {
+    /// The right of these clusters' peers to a variant's documents. `None` for files, and before the image is resolved.
+    fn grant(&self, variant: usize, clusters: Vec<String>) -> Option<Grant> {
         let (image, variant) = (self.terms.args.image()?.to_string(), self.content.variants().get(variant)?);
-        let (root, manifest) = (self.content.resolution().root?, variant.manifest.parse().ok()?);
-        let platform = variant.platforms.first().cloned();
-        Handle { reader: self.reader(), image, root, manifest, platform }.seal(manager)
+        let (reader, manifest) = (self.reader(), variant.manifest.parse().ok()?);
+        let (root, platform) =
+            (self.content.resolution().root.unwrap_or(manifest), variant.platforms.first().cloned());
+        Some(Grant { reader, image, root, manifest, platform, clusters, ends: None, is_of_node: false })
     }
 
     /// The image by the digest that its name had first.

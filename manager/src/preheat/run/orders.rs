@@ -37,7 +37,8 @@ impl Run {
         for ((scheduler, variant), peers) in groups {
             let (mut order, key) =
                 (self.order(view, cluster.id, variant, peers.clone()), (scheduler.to_owned(), variant));
-            order.request.documents_handle = self.documents_handle(manager, variant).unwrap_or_default();
+            let grant = self.grant(variant, vec![cluster.name.clone()]);
+            order.request.documents_handle = grant.map(|it| it.seal(manager)).unwrap_or_default();
             let seen = self.seen.get(&key).cloned().unwrap_or_default();
             match schedulers.place(scheduler, order, &self.placed, seen).await {
                 Ok(report) => {
