@@ -57,7 +57,7 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// How the manager connects to registries to resolve image names.
     pub origin: OriginConfig,
-    /// Files with registry logins in the format of `docker login`, for all preheats except those of tenants. They are read for each
+    /// Files in the format of a pull secret's `.dockerconfigjson`, for all preheats except those of tenants. They are read for each
     /// job, and a missing file is skipped. The Helm chart sets this key.
     pub pull_secrets: Vec<PathBuf>,
     pub log: LogConfig,

@@ -1,9 +1,9 @@
 //! Resolves an image's name with the logins that a job may use. They are tried in turn, so a refused one hides none that works.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use d7y_manager_db::{ANY_JOB, DbError, ExposedLogin, RegistryLogin};
 use d7y_origin::image::{Image, ImageError, ImageName, Platform};
 use d7y_origin::{Login, Origin, OriginError, PullAccess};
@@ -15,8 +15,8 @@ use super::order::Keyring;
 use crate::channels::chain;
 use crate::manager::Manager;
 
-pub(super) const LOGIN_ADVICE: &str = "the manager lacks a login that works; unless you are a tenant, name a pull secret in \
-    the chart's value pullSecrets or run `d7y registry-credential create`; `d7y preheat` also uses your `docker login`";
+pub(super) const LOGIN_ADVICE: &str = "check the login that you gave with --username or `docker login`; if you gave none, the manager \
+    lacks a login: unless you are a tenant, name a pull secret in the chart's value pullSecrets or run `d7y registry-credential create`";
 
 /// The one for whom a registry is asked.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -121,9 +121,10 @@ impl Manager {
         }
         if has_all || reader.started_by.is_some() {
             for file in &self.config.pull_secrets {
-                match self.origin.login_in(file, &registry).await {
-                    Ok(login) => logins.extend(login),
-                    Err(error) => tracing::warn!("skipping a pull secret: {error}"),
+                match logins_in(file, name).await {
+                    Ok(found) => logins.extend(found),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) => tracing::warn!("skipping the pull secret {}: {error}", file.display()),
                 }
             }
         }
@@ -167,21 +168,17 @@ fn shown(login: &RegistryLogin) -> Login {
             Login::IdentityToken(password)
         }
         ExposedLogin::Password { username, password } => Login::Password { user: username, password },
-        ExposedLogin::Authorization(header) => {
-            user_and_password(&header).unwrap_or(Login::Authorization(header))
-        }
+        ExposedLogin::Authorization(header) => Login::shown(&header),
     }
 }
 
-/// Of a header that holds them, so that they are exchanged for a token where there are tokens (RFC 7617).
-fn user_and_password(header: &str) -> Option<Login> {
-    let (scheme, encoded) = header.split_once(' ')?;
-    let plain =
-        scheme.eq_ignore_ascii_case("basic").then(|| BASE64_STANDARD.decode(encoded.trim()).ok())??;
-    let plain = String::from_utf8(plain).ok()?;
-    plain
-        .split_once(':')
-        .map(|(user, password)| Login::Password { user: user.into(), password: password.into() })
+/// The logins that a pull secret has for the image now. As in the kubelet, the most specific key comes first.
+async fn logins_in(file: &Path, image: &ImageName) -> io::Result<Vec<Login>> {
+    let secret: serde_json::Value = serde_json::from_slice(&tokio::fs::read(file).await?)?;
+    let mut entries = Vec::from_iter(secret["auths"].as_object().into_iter().flatten());
+    entries.retain(|(key, _)| image.matches_key(key));
+    entries.sort_by_key(|entry| entry.0);
+    Ok(entries.into_iter().rev().filter_map(|(_, entry)| Login::of_docker_entry(entry)).collect())
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub use read::ranged::{BodyStream, Fetched, RangeUse, Run};
 pub use registry::credentials::{Environment, Login};
 pub use registry::fetch::MANIFEST_TYPES;
 pub use registry::grant::{PullAccess, PullToken};
-pub use registry::providers::{PROVIDER_FLAGS, covers};
+pub use registry::providers::PROVIDER_FLAGS;
 pub use registry::{authorization::MAX_LIFE, endpoints::MAX_HOST_BYTES};
 pub use registry::{
     blob::BlobStream, endpoints::is_registry, fetch::PassthroughRequest, logged_in::LoggedIn,

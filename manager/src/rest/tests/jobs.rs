@@ -165,6 +165,15 @@ async fn pull_secrets_are_read_for_each_job_and_never_for_a_tenant() {
             "{password} {reader:?}"
         );
     }
+    // As for the kubelet, each entry whose key matches the repository is tried, and no other.
+    for (refused, accepted, expected) in
+        [("/another", "/app", true), ("", "/app", true), ("/app", "", true), ("/app", "/another", false)]
+    {
+        let entry = |password: &str| json!({ "username": "robot", "password": password });
+        let auths = json!({ (format!("{host}{refused}")): entry("old"), (format!("https://{host}{accepted}")): entry("secret") });
+        std::fs::write(&files[2], json!({ "auths": auths }).to_string()).unwrap();
+        assert_eq!(api.manager.resolve(admin, &name, &platform).await.is_ok(), expected, "{auths}");
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use d7y_types::Sha256Digest;
 
 use crate::registry::endpoints::{check_repository, parse_host};
+use crate::registry::providers::covers;
 
 /// The registry of names without a host, as in docker.
 const HUB: &str = "docker.io";
@@ -51,6 +52,15 @@ impl FromStr for ImageName {
 }
 
 impl ImageName {
+    /// The kubelet's rule for a key of a pull secret: its host may have globs, and its path is a prefix of the repository.
+    pub fn matches_key(&self, key: &str) -> bool {
+        let key = key.split_once("://").map_or(key, |(_, rest)| rest);
+        let (host, path) = key.split_once('/').unwrap_or((key, ""));
+        let path = path.strip_prefix("v1/").or_else(|| path.strip_prefix("v2/")).unwrap_or(path);
+        let is_hub = host == "index.docker.io" && self.registry == HUB;
+        (is_hub || host == self.registry || covers(host, &self.registry)) && self.repository.starts_with(path)
+    }
+
     /// `host/v2/<repository>/manifests/<version>`. A host that would be taken for a part of the repository gets its port.
     fn from_url(url: &str, port: u16) -> Option<Self> {
         let (registry, path) = url.split_once("/v2/")?;

@@ -1,11 +1,8 @@
 //! Finds a login, and checks it at its registry.
 
-use std::path::Path;
-
 use crate::error::{CredentialError, OriginError};
 use crate::origin::Origin;
-use crate::registry::credentials::{CredentialStore, Login};
-use crate::registry::helper::Helpers;
+use crate::registry::credentials::Login;
 use crate::registry::{Capability, Object, Target};
 
 impl Origin {
@@ -16,15 +13,6 @@ impl Origin {
     pub async fn configured_login(&self, registry: &str) -> Result<Option<(Login, String)>, CredentialError> {
         let store = self.fetcher.tokens.store();
         Ok(store.find(registry).await?.zip(Some(store.source(registry).await)))
-    }
-
-    /// The login that a file in the format of `docker login` has for `registry` now. A missing file has none.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is malformed.
-    pub async fn login_in(&self, file: &Path, registry: &str) -> Result<Option<Login>, CredentialError> {
-        let helpers = Helpers::new(self.config.timeouts.credential_helper.get(), Vec::new());
-        CredentialStore::new(Some(file.to_owned()), helpers).find(registry).await
     }
 
     /// Calls [`Self::log_in`] only if the registry gives the manifest `version` to this login, and returns whether it has.

@@ -47,7 +47,9 @@ impl Login {
     /// The login in a client's `Authorization`. A password (RFC 7617) is taken out of it, so that a token service can be shown it.
     pub fn shown(authorization: &str) -> Self {
         let password = || {
-            let pair = String::from_utf8(BASE64.decode(authorization.strip_prefix("Basic ")?).ok()?).ok()?;
+            let (_, encoded) =
+                authorization.split_once(' ').filter(|it| it.0.eq_ignore_ascii_case("basic"))?;
+            let pair = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
             let (user, password) = pair.split_once(':')?;
             Some(Self::Password { user: user.to_owned(), password: password.to_owned() })
         };

@@ -121,7 +121,7 @@ impl KubeletProviders {
 }
 
 /// The kubelet's rule: a glob stands for one label of the host, the ports are equal, and the pattern's path begins the image's.
-pub fn covers(pattern: &str, image: &str) -> bool {
+pub(crate) fn covers(pattern: &str, image: &str) -> bool {
     fn parts(name: &str) -> (Vec<&str>, &str, &str) {
         let name = name.trim_start_matches("https://");
         let (host, path) = name.split_once('/').unwrap_or((name, ""));

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 
 use super::args::Args;
 use super::files;
-use super::manifests::secrets::{self, PullSecret};
+use super::manifests::secrets::PullSecret;
 use crate::manager::Api;
 use crate::source;
 
@@ -102,8 +102,8 @@ impl Logins {
 
 /// Returns the first login that the registry accepts, or else one that may still work in the cluster.
 async fn choose_for<'a>(origin: &Origin, image: &ImageName, all: &'a [Candidate]) -> Option<&'a Candidate> {
-    let mut candidates = Vec::from_iter(all.iter().filter(|it| secrets::matches(&it.key, image)));
-    candidates.first()?;
+    let mut candidates = Vec::from_iter(all.iter().filter(|it| image.matches_key(&it.key)));
+    let named = Some(*candidates.first()?).filter(|it| it.source == FLAG);
     let (anonymous, mut chosen) = (ask(origin, image, None).await, None);
     // The user may have named a login for its higher rate limit.
     candidates.retain(|it| it.source == FLAG || anonymous != Answer::Granted);
@@ -118,16 +118,20 @@ async fn choose_for<'a>(origin: &Origin, image: &ImageName, all: &'a [Candidate]
             Answer::Unavailable => anonymous,
             _ => ask(origin, image, Some(&candidate.login)).await,
         };
-        if answer == Answer::Granted {
+        if answer == Answer::Refused {
+            eprintln!(
+                "d7y: {image}: the registry refuses the login from {}; check its user name and password",
+                candidate.source
+            );
+        } else if answer == Answer::Granted || chosen.is_none() {
             chosen = Some(candidate);
-            break;
-        } else if answer == Answer::Refused {
-            eprintln!("d7y: {image}: the registry refuses the login from {}", candidate.source);
         }
-        // A firewall may refuse only this machine, so the manager still tries the login that the user has named.
-        chosen = chosen.or((answer != Answer::Refused || candidate.source == FLAG).then_some(candidate));
+        if answer == Answer::Granted {
+            break;
+        }
     }
-    chosen.inspect(|it| eprintln!("d7y: {image}: using the login from {}", it.source))
+    // A firewall may refuse only this machine, so the manager still tries the login that the user has named.
+    chosen.inspect(|it| eprintln!("d7y: {image}: using the login from {}", it.source)).or(named)
 }
 
 /// The registry that `--username` is meant for. Neither a registry's refusal nor an equal user name shows that a password belongs to it.

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_kubernetes::is_node_name;
-use d7y_origin::image::ImageName;
-use d7y_origin::{Login, covers};
+use d7y_origin::Login;
 use serde_json::Value;
 
 use super::pods::{fields, items, text};
@@ -76,15 +75,6 @@ impl PullSecrets {
         }
         entries
     }
-}
-
-/// The kubelet's rule: each label of the key's host is a glob, the ports are equal, and the key's path is a prefix of the repository.
-pub fn matches(key: &str, image: &ImageName) -> bool {
-    let key = key.split_once("://").map_or(key, |(_, rest)| rest);
-    let (host, path) = key.split_once('/').unwrap_or((key, ""));
-    let path = path.strip_prefix("v1/").or_else(|| path.strip_prefix("v2/")).unwrap_or(path);
-    let is_hub = host == "index.docker.io" && image.registry == "docker.io";
-    (is_hub || host == image.registry || covers(host, &image.registry)) && image.repository.starts_with(path)
 }
 
 /// The logins of a Secret by their keys.

@@ -60,6 +60,18 @@ async fn a_refused_login_is_named_and_gives_way_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_username_is_named_as_the_cause() {
+    let (site, (_registry, image)) = (Site::start().await, registry(ROBOT, 0).await);
+    let flags = ["--username", "other", "--password-stdin"];
+    let ended = gate(&site, &json!({}), &deployment("web", &image, ""), &flags);
+    ended.check(
+        1,
+        &["refuses the login from --username; check its user name", "check the login that you gave"],
+    );
+    assert!(!ended.stderr.contains("using the login"), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn up_to_eight_pull_secrets_of_one_registry_are_tried() {
     let (site, (registry, image)) = (Site::start().await, registry(ROBOT, 0).await);
     for (count, code, words) in

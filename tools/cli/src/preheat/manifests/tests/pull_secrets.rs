@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_origin::Login;
+use d7y_origin::image::ImageName;
 
 use super::*;
 
@@ -11,6 +12,8 @@ fn keys_match_as_for_the_kubelet() {
     for (key, image, expected) in [
         ("r.io", "r.io/a", true),
         ("https://r.io/v2/", "r.io/a", true),
+        ("https://1.dkr.ecr.eu-west-1.amazonaws.com", "1.dkr.ecr.eu-west-1.amazonaws.com/a", true),
+        ("r.io:8083/repository/internal", "r.io:8083/repository/internal/a", true),
         ("r.io", "r.io:5000/a", false),
         ("r.io", "r.io.other.io/a", false),
         ("r.io/team", "r.io/team/a", true),
@@ -24,7 +27,7 @@ fn keys_match_as_for_the_kubelet() {
         ("docker.io/team", "team/a", true),
         ("https://index.docker.io/v1/", "r.io/a", false),
     ] {
-        assert_eq!(secrets::matches(key, &image.parse().unwrap()), expected, "{key} {image}");
+        assert_eq!(image.parse::<ImageName>().unwrap().matches_key(key), expected, "{key} {image}");
     }
 }
 
