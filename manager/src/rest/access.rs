@@ -264,12 +264,10 @@ impl Guard {
     }
 }
 
-/// True for the requests that `d7y preheat` needs to start, follow and list preheats.
+/// True for the requests that `d7y preheat` and `d7y job` need to start, follow and list preheats.
 fn is_of_preheat(request: &Request) -> bool {
     let path = request.uri().path();
-    path.starts_with("/api/v1/preheat")
-        || path.starts_with("/api/v1/jobs/")
-        || (path == "/api/v1/jobs" && request.method() == http::Method::POST)
+    path.starts_with("/api/v1/preheat") || path.starts_with("/api/v1/jobs")
 }
 
 impl Caller {

@@ -267,7 +267,9 @@ pub(super) async fn retry(
 
 /// `search` also looks at the arguments.
 pub(super) async fn list(Call { app, caller }: Call, listing: Listing<JobView>) -> Paged<JobView> {
-    let (jobs, total) = app.db.jobs(caller.reach.ids(), listing.selection()).await?;
+    let mut selection = listing.selection().clone();
+    selection.equal.extend(caller.is_pipeline().then(|| ("user_id", caller.user_id.to_string())));
+    let (jobs, total) = app.db.jobs(caller.reach.ids(), &selection).await?;
     Ok(listing.answer(jobs.iter().map(JobView::of), total))
 }
 

@@ -85,7 +85,15 @@ def role_allows_only_preheats(site: Site) -> None:
         return run("curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "-H", f"x-d7y-kubernetes-token: {token}", url)
 
     audience = "--audience=d7y-preheat"
-    assert [status(path, "d7y-preheat", audience) for path in ("jobs/1", "jobs", "users", "peers")] == ["200", "403", "403", "403"]
+    assert [status(path, "d7y-preheat", audience) for path in ("jobs/1", "jobs", "users", "peers")] == ["200", "200", "403", "403"]
+
+    def jobs(*flags: str) -> list[int]:
+        out = run("env", "KUBECONFIG=ci.conf", "TMPDIR=/run", "d7y", "job", "ls", "-o", "json", *flags)
+        return [job["user_id"] for job in json.loads(out)]
+
+    run("d7y", "preheat", image, "--manager", "http://127.0.0.1:8080", "--as-user", "root", stdin="only-for-this-test")
+    root = site.as_root("jobs")[0]["user_id"]
+    assert root != -1 and set(jobs()) == {-1} and not jobs("--user-id", str(root)), "the role lists only its own jobs"
     for wrong in [("d7y-preheat",), ("d7y-node", audience), ("d7y-preheat", audience, "--duration=2h")]:
         assert status("jobs/1", *wrong) == "401", wrong
     ci, other = (set(run("kubectl", "--kubeconfig", f"{it}.conf", "-n", "d7y", "auth", "can-i", "--list").split()) for it in ("ci", "other"))

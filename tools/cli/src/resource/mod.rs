@@ -16,7 +16,7 @@ use d7y_command::output::Form;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::manager::{Api, At, Refused};
+use crate::manager::{Api, At, Refused, kubernetes};
 use crate::reference::openapi;
 use crate::source::typed;
 use field::{Field, Part};
@@ -42,6 +42,8 @@ const NOUNS: &[(&str, &str)] = &[
     ("token", "Manage personal access tokens"),
     ("user", "Manage the manager's users"),
 ];
+/// The only noun that Kubernetes' role for preheats may use.
+const JOB: &str = "job";
 /// Rows of a list that are asked for at once, and in all, unless a page is named.
 const PAGE_ROWS: usize = 500;
 const MOST_ROWS: usize = 100_000;
@@ -101,7 +103,12 @@ impl Call {
     /// Exit codes: 4 for what is not there, 5 for who may not, 6 for a conflict.
     pub async fn run(self, matches: &ArgMatches) -> Result<ExitCode> {
         let Common { output, at } = Common::from_arg_matches(matches)?;
-        let error = match async { self.ask(&at.api()?, matches).await }.await {
+        let api = if self.noun == JOB {
+            at.api_or(&kubernetes::Flags::from_arg_matches(matches)?)
+        } else {
+            at.api()
+        };
+        let error = match async { self.ask(&api?, matches).await }.await {
             // Programs that read it through a pipe expect YAML.
             Ok(answer)
                 if (self.noun, self.verb) == ("live", "overview") && std::io::stdout().is_terminal() =>
@@ -137,6 +144,7 @@ impl Call {
     fn command(self) -> Command {
         let command = Command::new(self.verb).args(self.fields().iter().map(Field::arg));
         let command = if self.body().is_null() { command } else { WithBody::augment_args(command) };
+        let command = if self.noun == JOB { kubernetes::Flags::augment_args(command) } else { command };
         Common::augment_args(command).about(self.object["summary"].as_str())
     }
 
