@@ -217,6 +217,8 @@ fn usual_values_reach_their_objects() {
         ("manager.service.type=NodePort", "Service", "type: NodePort", 1),
         ("monitoring.serviceMonitor=true,monitoring.interval=15s", "ServiceMonitor", "interval: 15s", 2),
         (ingress, "Ingress", r#"backend-protocol":"HTTPS""#, 2),
+        (ingress, "Ingress", "service: {name: d7y-manager, port: {name: https}}", 1),
+        (ingress, "Service", "{name: https, port: 8080, appProtocol: https}", 1),
         (plaintext.as_str(), "Service", "appProtocol: http}", 1),
         (absent, "ConfigMap", r#"follow.json: "[]""#, 1),
         ("", "DaemonSet", "[::]:4004", 1),

@@ -115,6 +115,25 @@ async fn follow_preheats_a_plain_tag_whenever_it_moves() {
 }
 
 #[tokio::test]
+async fn follow_keeps_two_tags_of_one_repository_apart() {
+    let mut follower = Follower::new(&["app:main", "app:dev"]).await;
+    follower.registry.add_manifest("app", "main", "{}");
+    follower.registry.add_manifest("app", "dev", "{}");
+    let digest = |letter: char| format!("sha256:{}", letter.to_string().repeat(64));
+    for (now, new) in [("ab", "ab"), ("ac", "c")] {
+        follower.registry.manifests_then(
+            now.chars().map(|letter| {
+                Turn::Status(200, vec![("docker-content-digest", digest(letter))], String::new())
+            }),
+        );
+        assert_eq!(
+            follower.after(30).await,
+            Vec::from_iter(new.chars().map(|it| format!("@{}", digest(it))))
+        );
+    }
+}
+
+#[tokio::test]
 async fn follow_stops_all_entries_of_a_registry_at_a_429() {
     let mut follower = Follower::new(&["app:v*", "app:w*"]).await;
     follower.list(&["v1", "w1"]);
