@@ -32,7 +32,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote
 
-TOP, HOST = Path(sys.argv[1]), sys.argv[2]
 PAGE_ENTRIES = int(os.environ.get("PAGE_ENTRIES", "4"))
 SO_MAX_PACING_RATE = 47
 ROLE_KEY, ROLE_SESSION = "ASIAROLE", "session-of-the-role"
@@ -234,10 +233,12 @@ class Server(ThreadingHTTPServer):
             super().handle_error(*arguments)
 
 
-for port in (8101, 8100):
-    server = Server((HOST, port), Origin)
-    # What waits in the buffer of a cancelled response counts as sent, and would hide a second copy.
-    server.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 128 << 10)
-    for rate in sys.argv[3:]:
-        server.socket.setsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE, int(rate))
-    threading.Thread(target=server.serve_forever).start()
+if __name__ == "__main__":
+    TOP, HOST = Path(sys.argv[1]), sys.argv[2]
+    for port in (8101, 8100):
+        server = Server((HOST, port), Origin)
+        # What waits in the buffer of a cancelled response counts as sent, and would hide a second copy.
+        server.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 128 << 10)
+        for rate in sys.argv[3:]:
+            server.socket.setsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE, int(rate))
+        threading.Thread(target=server.serve_forever).start()

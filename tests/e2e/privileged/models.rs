@@ -126,6 +126,11 @@ fn get_writes_generated_destinations_as_safely_as_curl_and_hf() {
 }
 
 #[test]
+fn every_way_to_read_a_model_works_on_generated_hubs() {
+    run_with("models/generated-hubs", &["--seed", "0", "--cases", "4"], &[PYTHON]);
+}
+
+#[test]
 fn a_pinned_model_loads_without_its_hub() {
     check("offline", &[PYTHON]);
 }

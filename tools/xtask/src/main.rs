@@ -10,6 +10,7 @@ mod deny;
 mod dist;
 mod fuzz;
 mod go_tool;
+mod hubs;
 mod judges;
 mod lint;
 mod nightly;
@@ -68,6 +69,10 @@ cargo xtask COMMAND
   origins [OPTIONS]          download from random registries and web servers with containerd or curl and with d7y, and compare their load (root, go)
       --minutes N            start new cases for so long; default one case
       --seed S               repeat an earlier case
+      --programs DIR         test the programs in DIR
+  hubs [OPTIONS]             read models from random hubs and mirrors with hf and in each of d7y's ways, and compare the files (root)
+      --minutes N            start new hubs for so long; default one hub
+      --seed S               repeat an earlier hub
       --programs DIR         test the programs in DIR
   inside [OPTIONS]           run the same operations inside a container on d7y and on overlayfs, and compare them (root, go)
       --minutes N            start new comparisons for so long
@@ -133,6 +138,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         | "workloads" => rig::run(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(&test::Plan::parse(rest)?),
+        "hubs" => hubs::run(rest),
         "judges" => judges::run(rest),
         "upgrade-test" => upgrade::run(rest),
         "cgroup-test" => cgroup_test::run(rest).map(|()| ExitCode::SUCCESS),

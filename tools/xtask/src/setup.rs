@@ -234,7 +234,11 @@ fn containerd() {
     .ensure(Priority::Normal);
 }
 
-fn python() -> Result<()> {
+/// Installs hf and the other programs from `PyPI`. The caller holds [`lock_tools`].
+///
+/// # Errors
+/// The installation fails.
+pub fn python() -> Result<()> {
     // The environment's scripts name it by its path, which must outlive this checkout.
     let python = std::fs::canonicalize(run::tools_dir())?.join("python");
     if std::fs::read_to_string(python.join("installed")).is_ok_and(|installed| installed == OF_PYPI) {

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::{cgroup_test, deny, dist, fuzz, judges, rig, test, upgrade};
+use crate::{cgroup_test, deny, dist, fuzz, hubs, judges, rig, test, upgrade};
 
 /// What a part needs. The part's command would do the same itself, but then within the part's time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +13,7 @@ pub enum Build {
     Conformance(&'static str),
     Upgrade,
     Cgroup,
+    Hubs,
     /// For this command of `d7y-bench`. All but the demo use the same programs.
     Rig(&'static str),
     Fuzz,
@@ -30,6 +31,7 @@ impl Build {
             Self::Conformance(group) => judges::prepare_group(group),
             Self::Upgrade => upgrade::prepare(),
             Self::Cgroup => cgroup_test::prepare(),
+            Self::Hubs => hubs::prepare(),
             Self::Rig(command) => rig::prepare(command),
             Self::Fuzz => fuzz::prepare().map(drop),
             Self::Dist(architecture) => dist::trial::prepare(architecture),
@@ -43,6 +45,7 @@ impl Build {
             Self::Conformance(group) => format!("build for the conformance tests of {group}"),
             Self::Upgrade => "build this release and the last one".to_owned(),
             Self::Cgroup => "build for the emulated node".to_owned(),
+            Self::Hubs => "build for hubs".to_owned(),
             Self::Rig(command) => format!("build for {command}"),
             Self::Fuzz => "build for fuzzing".to_owned(),
             Self::Dist(architecture) => format!("build the release for {architecture}"),

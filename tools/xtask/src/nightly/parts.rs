@@ -78,6 +78,7 @@ fn all() -> Vec<Part> {
         // The last comparison may start just before the minutes are over.
         Part::new("inside", Build::Rig("inside"), 22, "inside --minutes 20"),
         Part::new("origins", Build::Rig("origins"), 23, "origins --minutes 20"),
+        Part::new("hubs", Build::Hubs, 23, "hubs --minutes 20"),
     ];
     parts.push(Part::new("upgrade-hosts", Build::Upgrade, 5, "upgrade-test"));
     let on_erofs = parts.iter().filter(|part| ONE_DRIVER.contains(&part.suite())).map(Part::on_erofs);
