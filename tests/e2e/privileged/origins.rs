@@ -7,22 +7,32 @@ use crate::stage::in_lab;
 
 #[test]
 fn a_queue_gets_no_more_requests_at_once() -> Result<()> {
-    passes(34, "3 workers and a queue")
+    passes(102, "3 workers and a queue")
 }
 
 #[test]
 fn a_trickling_scanner_scans_each_layer_once() -> Result<()> {
-    passes(940, "a scanner that trickles")
+    passes(2820, "a scanner that trickles")
 }
 
 #[test]
 fn ranges_at_storage_use_none_of_the_quota() -> Result<()> {
-    passes(1395, "a quota of 10 requests")
+    passes(4185, "a quota of 10 requests")
 }
 
 #[test]
 fn a_file_behind_a_cold_cache_costs_one_copy() -> Result<()> {
-    passes(2403, "a cold cache")
+    passes(7209, "a cold cache")
+}
+
+#[test]
+fn a_redirect_to_a_cold_cache_costs_one_copy() -> Result<()> {
+    passes(58, "redirects to a cold cache")
+}
+
+#[test]
+fn a_new_push_repairs_an_image_with_a_lost_layer() -> Result<()> {
+    passes(14, "behaviour `lost`")
 }
 
 /// `drawn` is a part of the case's description. If the generator changes, it shows that the test needs another seed.

@@ -69,6 +69,7 @@ cargo xtask COMMAND
   origins [OPTIONS]          download from random registries and web servers with containerd or curl and with d7y, and compare their load (root, go)
       --minutes N            start new cases for so long; default one case
       --seed S               repeat an earlier case
+      --with BEHAVIOUR       only lost, emptied, late, silent, redirect, two-images or cancel
       --programs DIR         test the programs in DIR
   hubs [OPTIONS]             read models from random hubs and mirrors with hf and in each of d7y's ways, and compare the files (root)
       --minutes N            start new hubs for so long; default one hub

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use d7y_rig::dice::Dice;
 
 pub const MIB: u64 = 1 << 20;
@@ -26,6 +27,28 @@ pub struct Case {
     pub delay: Option<Duration>,
     pub stall: Option<Stall>,
     pub scanner: Option<Scanner>,
+    pub behaviour: Option<Behaviour>,
+    /// The time after which the client cancels its first attempt.
+    pub cancel_after: Option<Duration>,
+}
+
+/// The subject of a short case. Such a case has no other limits or waits, so that its outcome does not depend on a race.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Behaviour {
+    /// The top layer gets 404. After one pull, the tag is pushed again with a new top layer
+    Lost,
+    /// One connection goes silent within a blob. The client cancels and retries
+    Silent,
+    /// The origin redirects to an ordinary server, which fetches the whole blob upstream for each request
+    Redirect,
+    /// The top layer has no bytes. After one pull, the tag is pushed again with a new top layer
+    Emptied,
+    /// The top layer or the file gets 404 until the first attempt has ended
+    Late,
+    /// A small image starts while the layers of another image of its repository trickle
+    TwoImages,
+    /// The client cancels a healthy download and retries
+    Cancel,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +70,10 @@ pub enum Route {
     /// The registry redirects to a signed URL. Storage on another host also sends `x-amz-request-id`.
     Redirect {
         life: Duration,
+        is_own_host: bool,
+    },
+    /// The registry redirects to a plain URL. That server accepts ranges, but fetches the whole blob for each request.
+    RedirectToCache {
         is_own_host: bool,
     },
     /// The file's URL is that of a public bucket.
@@ -84,8 +111,13 @@ pub struct Scanner {
 }
 
 impl Case {
+    /// Every third seed mixes limits and waits. The others take the behaviours in turn, so that a short run has them all.
     pub fn draw(seed: u64) -> Self {
-        let mut dice = Dice::new(seed);
+        if !seed.is_multiple_of(3) {
+            let all = Behaviour::value_variants();
+            return Self::draw_with(all[(seed % all.len() as u64) as usize], &mut Dice::new(seed));
+        }
+        let mut dice = Dice::new(seed / 3);
         loop {
             let case = Self::draw_any(&mut dice);
             if case.sizes.iter().sum::<u64>() <= MOST_BYTES && case.plain_seconds() <= MOST_SECONDS {
@@ -137,7 +169,60 @@ impl Case {
             one_in(4, dice, |dice| Stall { percent: dice.below(100).into(), time: time(dice, 100, 40_000) });
         let scanner =
             one_in(4, dice, |dice| Scanner { time: time(dice, 2000, 40_000), pause: time(dice, 200, 8000) });
-        Self { kind, sizes, rate, route, workers, quota, delay, stall, scanner }
+        Self { workers, quota, delay, stall, scanner, ..Self::unlimited(kind, sizes, rate, route) }
+    }
+
+    fn draw_with(behaviour: Behaviour, dice: &mut Dice) -> Self {
+        use Behaviour::{Cancel, Emptied, Late, Lost, Redirect, Silent, TwoImages};
+        let is_file = !matches!(behaviour, Lost | Emptied | TwoImages) && dice.below(4) == 0;
+        // The number of layers, the milliseconds that each takes, and the rate in MiB/s.
+        let (layers, millis, rate) = match behaviour {
+            // The top layer must wait for a download slot for longer than a lazy pull takes.
+            Lost | Emptied | Late => (5..7, 3000..5000, 1..3),
+            // The silence begins before the client cancels.
+            Silent => (1..3, 500..1500, 2..8),
+            // The client cancels before any layer is complete.
+            Cancel => (1..4, 3000..5000, 1..3),
+            // The layers take all download slots.
+            TwoImages => (3..5, 1000..2000, 2..4),
+            // Each blob is large enough for ranges.
+            Redirect => (1..4, 1000..2000, 17..40),
+        };
+        let (kind, count) =
+            if is_file { (Kind::File, 1) } else { (Kind::Image, between(dice, layers.start, layers.end)) };
+        let rate = between(dice, rate.start * MIB, rate.end * MIB);
+        let sizes = (0..count).map(|_| rate * between(dice, millis.start, millis.end) / 1000).collect();
+        let is_own_host = dice.below(3) == 0;
+        let route = match dice.below(8) {
+            _ if behaviour == Redirect => Route::RedirectToCache { is_own_host },
+            0 => Route::Nginx,
+            1 => Route::ColdCache,
+            2 => Route::Redirect { life: Duration::from_secs(1200), is_own_host },
+            _ => Route::Direct,
+        };
+        let cancel_after = match behaviour {
+            Silent => Some(time(dice, 4000, 6000)),
+            Cancel => Some(time(dice, 200, 2500)),
+            _ => None,
+        };
+        Self { behaviour: Some(behaviour), cancel_after, ..Self::unlimited(kind, sizes, rate, route) }
+    }
+
+    fn unlimited(kind: Kind, sizes: Vec<u64>, rate: u64, route: Route) -> Self {
+        let (workers, quota, delay, stall, scanner) = (None, None, None, None, None);
+        Self {
+            kind,
+            sizes,
+            rate,
+            route,
+            workers,
+            quota,
+            delay,
+            stall,
+            scanner,
+            behaviour: None,
+            cancel_after: None,
+        }
     }
 }
 
@@ -161,15 +246,18 @@ impl fmt::Display for Case {
         let kind = if self.kind == Kind::File { "a file" } else { "layers" };
         let sizes = Vec::from_iter(self.sizes.iter().map(mib)).join(" + ");
         write!(f, "{kind} of {sizes} MiB, {} MiB/s per connection", mib(&self.rate))?;
+        let place = |is_own_host| if is_own_host { "the same host" } else { "another host" };
         match self.route {
             Route::Direct => {}
             Route::Nginx => write!(f, ", nginx as a proxy")?,
             Route::NginxCache => write!(f, ", nginx as a cache")?,
             Route::ColdCache => write!(f, ", a cold cache")?,
+            Route::RedirectToCache { is_own_host } => {
+                write!(f, ", redirects to a cold cache on {}", place(is_own_host))?;
+            }
             Route::Bucket => write!(f, ", a bucket")?,
             Route::Redirect { life, is_own_host } => {
-                let place = if is_own_host { "the same host" } else { "another host" };
-                write!(f, ", redirects to storage on {place} that last {life:.1?}")?;
+                write!(f, ", redirects to storage on {} that last {life:.1?}", place(is_own_host))?;
             }
         }
         match self.workers {
@@ -192,7 +280,10 @@ impl fmt::Display for Case {
         if let Some(Scanner { time, pause }) = self.scanner {
             write!(f, ", a scanner that trickles every {pause:.1?} for {time:.1?}")?;
         }
-        Ok(())
+        if let Some(behaviour) = self.behaviour.and_then(|it| it.to_possible_value()) {
+            write!(f, ", behaviour `{}`", behaviour.get_name())?;
+        }
+        self.cancel_after.map_or(Ok(()), |time| write!(f, ", a cancellation after {time:.1?}"))
     }
 }
 
@@ -202,7 +293,7 @@ mod tests {
 
     #[test]
     fn the_bound_on_time_leaves_both_ends_of_each_scale() {
-        let cases = Vec::from_iter((0..300).map(Case::draw));
+        let cases = Vec::from_iter((0..900).map(Case::draw));
         assert_eq!(cases[7], Case::draw(7));
         let has = |wanted: fn(&Case) -> bool| cases.iter().any(wanted);
         assert!(has(|it| it.sizes.iter().any(|bytes| *bytes > 350 * MIB)));
@@ -211,5 +302,15 @@ mod tests {
         assert!(has(|it| it.rate < 2 * MIB) && has(|it| it.rate > 80 * MIB));
         assert!(has(|it| it.scanner.is_some_and(|scanner| scanner.time.as_secs() > 25)));
         assert!(has(|it| it.delay.is_some_and(|delay| delay.as_secs() > 15)));
+    }
+
+    #[test]
+    fn consecutive_seeds_have_every_behaviour_in_a_short_case() {
+        let cases = Vec::from_iter((0..300).map(Case::draw));
+        for behaviour in Behaviour::value_variants() {
+            let has_it = |case: &Case| case.behaviour == Some(*behaviour);
+            assert!(cases.windows(14).all(|run| run.iter().any(has_it)), "{behaviour:?}");
+        }
+        assert!(cases.iter().all(|case| case.behaviour.is_none() || case.plain_seconds() < 12.0));
     }
 }

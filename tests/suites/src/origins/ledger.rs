@@ -31,6 +31,7 @@ pub struct Entry {
     pub summary: String,
     /// The name of the blob, unless the request is for a manifest or something else.
     pub blob: Option<String>,
+    /// The request is for a bucket, or for the target of a redirect.
     pub is_storage: bool,
     /// The registry's open requests for blobs when this one arrived, including it and those in the queue.
     pub at_once: usize,
@@ -72,6 +73,11 @@ impl Ledger {
             found.push(format!("{ours} requests for blobs at once at the registry, against {theirs}"));
         }
         found
+    }
+
+    pub fn without(&self, blob: Option<&str>) -> Self {
+        let is_kept = |entry: &&Entry| blob.is_none_or(|blob| !entry.is_for(blob));
+        Self { entries: self.entries.iter().filter(is_kept).cloned().collect() }
     }
 
     pub fn requests_to_storage(&self, blob: &str) -> usize {

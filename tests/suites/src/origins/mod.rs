@@ -13,8 +13,11 @@
 //! The manual states three exceptions. A first response after 15 s makes containerd pull too. nginx's cache fetches a file for the
 //! HEAD that checks access. And a file's ranges need a new signed URL when the last one has expired.
 //!
+//! Two of three seeds draw a short case with one `Behaviour`, such as a lost blob or a client that cancels. Its last attempt must
+//! succeed. Where a client makes two attempts or pulls two images, the bounds are doubled, and a faulty blob's requests do not count.
+//!
 //! The origins speak HTTP/1.1 without TLS or logins, and the cluster has one node. `tests/e2e/privileged/registries.rs` has
-//! the registries that fail.
+//! more registries that fail, and bounds the requests for their faulty blobs.
 
 mod case;
 mod content;
@@ -32,7 +35,7 @@ use d7y_rig::lab::{Lab, random_bytes};
 use d7y_rig::places::Places;
 
 pub use case::Case;
-use case::{Kind, MIB, Route};
+use case::{Behaviour, Kind, MIB, Route};
 use content::Content;
 use ledger::Stated;
 use trial::{Outcome, Trial};
@@ -57,6 +60,9 @@ pub struct Options {
     /// Time for which new cases are started; with 0, one case is run
     #[arg(long, default_value_t = 0)]
     minutes: u64,
+    /// Behaviour that each case must have; other seeds are skipped
+    #[arg(long, value_name = "BEHAVIOUR")]
+    with: Option<Behaviour>,
     /// Directory with the programs to test [default: those of this tree]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -82,9 +88,8 @@ pub fn run(mut places: Places, options: &Options) -> Result<()> {
     let first = options.seed.map_or_else(|| random_bytes().map(|it| u32::from_le_bytes(it).into()), Ok)?;
     let end = Instant::now() + Duration::from_secs(60 * options.minutes);
     let (mut cases, mut compared, mut failed) = (0, 0, 0);
-    while cases == 0 || Instant::now() < end {
-        let seed = first.wrapping_add(cases);
-        let case = Case::draw(seed);
+    let drawn = (0..u64::MAX).map(|step| first.wrapping_add(step)).map(|seed| (seed, Case::draw(seed)));
+    for (seed, case) in drawn.filter(|(_, case)| options.with.is_none() || case.behaviour == options.with) {
         println!("==> seed {seed}: {case}");
         let verdict = Lab::open(places.clone()).and_then(|lab| check(&lab, &case));
         // A download that fails because Ctrl-C has ended the lab is no finding.
@@ -97,6 +102,9 @@ pub fn run(mut places: Places, options: &Options) -> Result<()> {
             }
         }
         cases += 1;
+        if Instant::now() >= end {
+            break;
+        }
     }
     ensure!(failed == 0, "{failed} of {cases} cases had a finding");
     println!("No finding in {cases} cases. The plain client succeeded in {compared}.");
@@ -133,8 +141,11 @@ fn compare(trial: &Trial<'_>, seeds: usize, plain: &Outcome) -> Result<()> {
     let outcome = trial.through_d7y(seeds)?;
     let name = if seeds == 1 { "d7y with one seed peer" } else { "d7y with two seed peers" };
     println!("    {name}: {}", summary(&outcome, trial.content));
-    let mut found =
-        outcome.ledger.excesses(&plain.ledger, &trial.content.blobs, stated(trial.case, &outcome));
+    let is_faulty =
+        matches!(trial.case.behaviour, Some(Behaviour::Lost | Behaviour::Emptied | Behaviour::Late));
+    let [ours, theirs] =
+        [&outcome, plain].map(|it| it.ledger.without(is_faulty.then(|| trial.content.top())));
+    let mut found = ours.excesses(&theirs, &trial.content.blobs, stated(trial.case, &outcome));
     for (name, _) in trial.content.blobs.iter().filter(|(_, bytes)| *bytes > RANGES_ABOVE) {
         if matches!(trial.case.route, Route::Redirect { .. }) && outcome.ledger.requests_to_storage(name) == 1
         {
@@ -158,6 +169,10 @@ fn compare(trial: &Trial<'_>, seeds: usize, plain: &Outcome) -> Result<()> {
 
 fn stated(case: &Case, outcome: &Outcome) -> Stated {
     match (case.kind, &case.route) {
+        // How much of a failed or cancelled attempt is kept depends on a race, for the plain client too.
+        _ if case.behaviour.is_some_and(|it| it != Behaviour::Redirect) => {
+            Stated { is_read_twice: true, renewals: 0 }
+        }
         (Kind::Image, _) => {
             // The rig and the daemons need up to a second besides.
             let is_late = case.delay.is_some_and(|delay| delay + Duration::from_secs(1) > FALLBACK_AFTER);

@@ -9,17 +9,17 @@ use d7y_rig::daemon::LOOK_AGAIN;
 use d7y_rig::host::{Host, Link};
 use d7y_rig::lab::Lab;
 
-use super::case::{Case, Route};
+use super::case::{Case, PLAIN_AT_ONCE, Route};
 use super::content::{Content, FILE};
-use super::ledger::Ledger;
+use super::ledger::{Entry, Ledger};
 use super::server::{STORAGE, Server};
 
 const HTTP_PORT: u16 = 80;
 /// The registry's port behind nginx.
 const UPSTREAM_PORT: u16 = 5000;
 const NGINX_READY: Duration = Duration::from_secs(60);
-/// The longest wait for responses that are still open after the client has finished.
-const DRAIN: Duration = Duration::from_secs(10);
+/// The longest wait for responses to begin or end. The case goes on after it.
+const LEDGER_WAIT: Duration = Duration::from_secs(10);
 
 /// Accepts connections until it is dropped.
 pub struct Origin {
@@ -34,7 +34,9 @@ impl Origin {
     pub fn start(lab: &Lab, case: &Case, content: &Content) -> Result<Self> {
         let registry = lab.host("registry", Link(None))?;
         let storage = match case.route {
-            Route::Redirect { is_own_host: false, .. } => Some(lab.host("storage", Link(None))?),
+            Route::Redirect { is_own_host: false, .. } | Route::RedirectToCache { is_own_host: false } => {
+                Some(lab.host("storage", Link(None))?)
+            }
             _ => None,
         };
         let storage_host = storage.as_ref().unwrap_or(&registry).address.to_string();
@@ -60,10 +62,25 @@ impl Origin {
 
     /// Returns the ledger once the open responses have ended, so that a second download counts in full.
     pub fn drained_ledger(&self) -> Ledger {
-        let deadline = Instant::now() + DRAIN;
+        self.ledger_when(|entries| entries.iter().all(|entry| entry.ended.is_some()))
+    }
+
+    /// Waits until as many responses are arriving as one pull requests at once.
+    pub fn wait_until_busy(&self) {
+        let is_arriving = |entry: &&Entry| entry.ended.is_none() && entry.sent_bytes > 0;
+        self.ledger_when(|entries| entries.iter().filter(is_arriving).count() >= PLAIN_AT_ONCE);
+    }
+
+    /// See [`Server::repair`].
+    pub fn repair(&self) {
+        self.server.repair();
+    }
+
+    fn ledger_when(&self, is_ready: impl Fn(&[Entry]) -> bool) -> Ledger {
+        let deadline = Instant::now() + LEDGER_WAIT;
         loop {
             let ledger = self.server.ledger();
-            if ledger.entries.iter().all(|entry| entry.ended.is_some()) || Instant::now() > deadline {
+            if is_ready(&ledger.entries) || Instant::now() > deadline {
                 return ledger;
             }
             std::thread::sleep(LOOK_AGAIN);

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use d7y_rig::daemon::LOOK_AGAIN;
 
-use super::case::{Case, MIB, Route};
-use super::content::Content;
+use super::case::{Behaviour, Case, MIB, Route};
+use super::content::{Content, FIXED, MAIN};
 use super::ledger::{Entry, Ledger};
 use super::wire::{Connection, Request};
 
@@ -24,6 +24,12 @@ const PART_BYTES: u64 = 64 << 10;
 /// A scanner passes smaller responses on at once. Of the others it sends one part, and then a trickle.
 const SCANNED_BYTES: u64 = MIB;
 const TRICKLE_BYTES: u64 = 1 << 10;
+/// With this pause between its parts, a layer that is held back would take over five minutes.
+const HELD_PAUSE: Duration = Duration::from_millis(200);
+/// Longer than any client's timeout.
+const SILENCE: Duration = Duration::from_secs(600);
+/// The bytes per second after a repair, which keep the rest of a case short.
+const REPAIRED_RATE: u64 = 100 * MIB;
 /// A response that has fallen behind its rate makes up for at most this time.
 const CATCH_UP: Duration = Duration::from_millis(50);
 const QUOTA_WINDOW: Duration = Duration::from_secs(60);
@@ -43,6 +49,8 @@ struct State {
     clients: BTreeMap<IpAddr, String>,
     /// The end of the quota's window, and the requests in it.
     window: Option<(Instant, usize)>,
+    is_repaired: bool,
+    has_been_silent: bool,
 }
 
 /// One request and its response.
@@ -66,6 +74,12 @@ impl Server {
 
     pub fn ledger(&self) -> Ledger {
         self.state().ledger.clone()
+    }
+
+    /// Ends the case's behaviour: the tag moves to the fixed image, a late blob appears, and layers stop trickling.
+    /// A lost or emptied blob stays so, and so does a silent connection.
+    pub fn repair(&self) {
+        self.state().is_repaired = true;
     }
 
     /// Answers the requests of a connection until it ends.
@@ -107,6 +121,36 @@ impl Server {
         (used >= quota.per_minute).then(|| header.unwrap_or_default())
     }
 
+    fn has_blob(&self, name: &str) -> bool {
+        let is_missing = self.case.behaviour == Some(Behaviour::Lost) || self.is_showing(Behaviour::Late);
+        self.content.dir.join(name).is_file() && !(is_missing && name == self.content.top())
+    }
+
+    /// The name of the manifest that a path is for, by its tag or by its digest.
+    fn manifest_of(&self, path: &str) -> Option<&str> {
+        let (wanted, manifests) = (path.strip_prefix("/v2/app/manifests/")?, &self.content.manifests);
+        let is_pushed_again = matches!(self.case.behaviour, Some(Behaviour::Lost | Behaviour::Emptied));
+        let tag = if wanted == MAIN && is_pushed_again && self.state().is_repaired { FIXED } else { wanted };
+        let by_digest = || manifests.values().find(|name| wanted.ends_with(name.as_str()));
+        manifests.get(tag).or_else(by_digest).map(String::as_str)
+    }
+
+    /// True once, for the first response that reaches the second half of the top blob.
+    fn goes_silent(&self, name: &str, part: Range<u64>) -> bool {
+        self.is_showing(Behaviour::Silent)
+            && name == self.content.top()
+            && self.case.sizes.last().is_some_and(|size| part.contains(&(size / 2)))
+            && !std::mem::replace(&mut self.state().has_been_silent, true)
+    }
+
+    fn holds_back(&self, name: &str) -> bool {
+        self.is_showing(Behaviour::TwoImages) && self.content.drawn.iter().any(|it| it == name)
+    }
+
+    fn is_showing(&self, behaviour: Behaviour) -> bool {
+        self.case.behaviour == Some(behaviour) && !self.state().is_repaired
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -115,12 +159,14 @@ impl Server {
 impl Exchange<'_> {
     fn answer(&self) -> io::Result<()> {
         let (Request { path, .. }, case) = (self.request, &self.server.case);
-        let blob = blob_of(path).filter(|name| self.server.content.dir.join(name).is_file());
+        let blob = blob_of(path).filter(|name| self.server.has_blob(name));
         if path.starts_with(STORAGE) {
             return match (blob, case.route) {
                 (None, _) => self.reply(404, ""),
                 (_, Route::Redirect { .. }) if !self.has_valid_signature() => self.reply(403, ""),
-                (Some(name), Route::Redirect { is_own_host: true, .. }) => self.send_blob(name, ""),
+                (Some(name), Route::Redirect { is_own_host: true, .. } | Route::RedirectToCache { .. }) => {
+                    self.send_blob(name, "")
+                }
                 (Some(name), _) => self.send_blob(name, &format!("x-amz-request-id: {}\r\n", self.number)),
             };
         }
@@ -133,12 +179,12 @@ impl Exchange<'_> {
                 None => self.connection.pause(LOOK_AGAIN)?,
             }
         }
-        match (blob, case.route, &self.server.content.manifest) {
+        match (blob, case.route, self.server.manifest_of(path)) {
             (Some(name), Route::Redirect { life, .. }, _) => self.redirect(name, life),
+            (Some(name), Route::RedirectToCache { .. }, _) => self
+                .reply(307, &format!("Location: http://{}{STORAGE}{name}?token=1\r\n", self.server.storage)),
             (Some(name), ..) => self.send_blob(name, ""),
-            (None, _, Some(name)) if path.ends_with("/manifests/v1") || path.ends_with(name) => {
-                self.send_manifest(name)
-            }
+            (None, _, Some(name)) => self.send_manifest(name),
             _ => self.reply(if path == "/v2/" { 200 } else { 404 }, ""),
         }
     }
@@ -176,7 +222,9 @@ impl Exchange<'_> {
 
     fn send_blob(&self, name: &str, headers: &str) -> io::Result<()> {
         let (file, case) = (File::open(self.server.content.dir.join(name))?, &self.server.case);
-        let (size, is_cold) = (file.metadata()?.len(), case.route == Route::ColdCache);
+        let is_emptied = case.behaviour == Some(Behaviour::Emptied) && name == self.server.content.top();
+        let size = if is_emptied { 0 } else { file.metadata()?.len() };
+        let is_cold = case.route == Route::ColdCache;
         let mut headers = format!("{headers}Content-Type: application/octet-stream\r\nETag: \"{name}\"\r\n");
         if !is_cold {
             headers += "Accept-Ranges: bytes\r\n";
@@ -192,32 +240,45 @@ impl Exchange<'_> {
             }
         };
         let length = range.end - range.start;
-        if self.request.method == "HEAD" {
+        if self.request.method == "HEAD" || is_emptied {
             self.end();
             return self.send_head(status, &headers, length);
         }
-        if is_cold || (case.scanner.is_some() && length >= SCANNED_BYTES) {
+        if is_cold || matches!(case.route, Route::RedirectToCache { .. }) {
+            self.note(|entry| entry.fetched_bytes = size);
+        } else if case.scanner.is_some() && length >= SCANNED_BYTES {
             self.note(|entry| entry.fetched_bytes = length);
         }
         let is_config = !self.server.content.blobs.iter().any(|(blob, _)| blob == name);
         self.connection.pause(case.delay.filter(|_| !is_config).unwrap_or_default())?;
         self.send_head(status, &headers, length)?;
         let stall = case.stall.filter(|_| !is_config);
-        self.send_body(&file, range, stall.map(|stall| (size * stall.percent / 100, stall.time)))
+        self.send_body(name, &file, range, stall.map(|stall| (size * stall.percent / 100, stall.time)))
     }
 
     /// `stall` has the offset in the blob at which the response is silent, and for how long.
-    fn send_body(&self, file: &File, range: Range<u64>, stall: Option<(u64, Duration)>) -> io::Result<()> {
+    fn send_body(
+        &self,
+        name: &str,
+        file: &File,
+        range: Range<u64>,
+        stall: Option<(u64, Duration)>,
+    ) -> io::Result<()> {
         let (case, began) = (&self.server.case, Instant::now());
         let scanner = case.scanner.filter(|_| range.end - range.start >= SCANNED_BYTES);
         let (mut at, mut due, mut buffer) = (range.start, began, vec![0; PART_BYTES as usize]);
         while at < range.end {
-            let trickle = scanner.filter(|scanner| at > range.start && began.elapsed() < scanner.time);
+            let scan = scanner.and_then(|it| Some(it.pause.min(it.time.checked_sub(began.elapsed())?)));
+            let trickle =
+                scan.or(self.server.holds_back(name).then_some(HELD_PAUSE)).filter(|_| at > range.start);
             let end = range.end.min(at + if trickle.is_some() { TRICKLE_BYTES } else { PART_BYTES });
+            if self.server.goes_silent(name, at..end) {
+                self.connection.pause(SILENCE)?;
+            }
+            let rate = if self.server.state().is_repaired { REPAIRED_RATE } else { case.rate };
             due = due.max(Instant::now() - CATCH_UP);
-            due += Duration::from_secs_f64((end - at) as f64 / case.rate as f64);
-            due +=
-                trickle.map(|it| it.pause.min(it.time.saturating_sub(began.elapsed()))).unwrap_or_default();
+            due += Duration::from_secs_f64((end - at) as f64 / rate as f64);
+            due += trickle.unwrap_or_default();
             due += stall
                 .filter(|(offset, _)| (at..end).contains(offset))
                 .map_or(Duration::ZERO, |(_, time)| time);

@@ -1,28 +1,32 @@
-//! One download of a case's content from a new origin, by a plain client or through d7y.
+//! One download of a case's content from a new origin, by a plain client or through d7y, with the attempts that come before it.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
-use d7y_rig::client::{Client, Ctr, Wanted};
+use anyhow::{Context, Result, bail, ensure};
+use d7y_rig::client::{Client, Cri, Ctr, Wanted};
 use d7y_rig::cluster::{Cluster, Extra};
 use d7y_rig::command::{command, output, output_within};
-use d7y_rig::daemon::Daemon;
+use d7y_rig::daemon::{Daemon, LOOK_AGAIN};
 use d7y_rig::host::Link;
 use d7y_rig::lab::Lab;
 use d7y_rig::node::{Node, Snapshotter};
 
-use super::case::{Case, Kind};
-use super::content::{Content, FILE};
+use super::case::{Behaviour, Case, Kind};
+use super::content::{BASE, Content, FILE, FIXED, MAIN};
 use super::ledger::Ledger;
 use super::origin::Origin;
+
+/// containerd 2's CRI plugin shares three downloads among all pulls. Other clients, such as nerdctl, have three for each pull.
+const DOWNLOADS_FOR_TWO_PULLS: &str =
+    "[plugins.'io.containerd.transfer.v1.local']\nmax_concurrent_downloads = 6\n";
 
 pub struct Trial<'a> {
     pub lab: &'a Lab,
     pub case: &'a Case,
     pub content: &'a Content,
-    /// The time after which the download has failed.
+    /// The time after which an attempt has failed.
     pub limit: Duration,
 }
 
@@ -42,9 +46,12 @@ impl Trial<'_> {
         if self.case.kind == Kind::File {
             let mut curl = host.command("curl");
             curl.args(["--fail", "--location", "--no-progress-meter", "--noproxy", "*", &origin.file_url]);
-            return Ok(observe(&origin, || self.download(curl, &host.dir)));
+            return Ok(observe(&origin, || self.download(&origin, curl, &host.dir)));
         }
-        let node = Node::plain(lab, host, &lab.places.containerd_2().unwrap_or_default(), &origin.host)?;
+        let mut node = Node::plain(lab, host, &lab.places.containerd_2().unwrap_or_default(), &origin.host)?;
+        if self.case.behaviour == Some(Behaviour::TwoImages) {
+            node.restart_with(lab, DOWNLOADS_FOR_TWO_PULLS)?;
+        }
         Ok(observe(&origin, || self.run_image(&origin, &node, Snapshotter::Overlayfs)))
     }
 
@@ -67,7 +74,7 @@ impl Trial<'_> {
             peer.wait_connected()?;
             let get = peer.d7y(lab, &["get", &origin.file_url])?;
             daemons.push(peer.service.daemon.clone());
-            return survived(observe(&origin, || self.download(get, &peer.host.dir)), &daemons);
+            return survived(observe(&origin, || self.download(&origin, get, &peer.host.dir)), &daemons);
         }
         let extra = Extra { containerd: lab.places.containerd_2().unwrap_or_default(), ..Extra::default() };
         let node = cluster.node(lab, "node", Link(None), &extra)?;
@@ -78,10 +85,64 @@ impl Trial<'_> {
     }
 
     fn run_image(&self, origin: &Origin, node: &Node, snapshotter: Snapshotter) -> Result<String> {
-        let wanted = Wanted { reference: format!("{}/app:v1", origin.host).parse()?, snapshotter };
+        let tagged = |tag: &str| {
+            anyhow::Ok(Wanted { reference: format!("{}/app:{tag}", origin.host).parse()?, snapshotter })
+        };
+        let main = &tagged(MAIN)?;
+        if let Some(time) = self.case.cancel_after {
+            self.start_and_cancel(node, main, time);
+        }
+        match self.case.behaviour {
+            Some(Behaviour::Lost | Behaviour::Emptied | Behaviour::Late) => {
+                let began = Instant::now();
+                let pulled = if pull(node, main, self.limit).is_ok() { "succeeded" } else { "failed" };
+                ensure!(began.elapsed() < self.limit, "the first pull did not end within {:.0?}", self.limit);
+                origin.repair();
+                let attempt =
+                    || format!("the start after the repair failed, and the pull before it had {pulled}");
+                return self.start(node, main).with_context(attempt);
+            }
+            Some(Behaviour::TwoImages) => {
+                self.start(node, &tagged(BASE)?)?;
+                return Ok(self.start_beside(origin, node, &tagged(FIXED)?, main)?
+                    + self.start(node, main)?.as_str());
+            }
+            Some(Behaviour::Silent) => origin.repair(),
+            Some(Behaviour::Redirect | Behaviour::Cancel) | None => {}
+        }
+        self.start(node, main)
+    }
+
+    /// Starts the small image during a pull of the large one. The origin holds the large one back until then.
+    fn start_beside(&self, origin: &Origin, node: &Node, small: &Wanted, large: &Wanted) -> Result<String> {
+        let limit = 2 * self.limit;
+        std::thread::scope(|scope| {
+            let pulling = scope.spawn(move || pull(node, large, limit));
+            origin.wait_until_busy();
+            let checksum = self.start(node, small).context("the small image failed beside the large one");
+            origin.repair();
+            let pulled = pulling.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            checksum.and_then(|checksum| pulled.map(|()| checksum))
+        })
+    }
+
+    /// A plain client is still pulling when it is cancelled. With d7y it is creating the container, which waits for the layers.
+    fn start_and_cancel(&self, node: &Node, wanted: &Wanted, time: Duration) {
+        let (began, pods) = (Instant::now(), node.of_pods());
+        if pull(node, wanted, time).is_ok() {
+            let mut create = pods.ctr(&["containers", "create", "--snapshotter", wanted.snapshotter.name()]);
+            create.args([wanted.reference.to_string().as_str(), "cancelled"]);
+            // A limit of zero would mean none.
+            let _ = output_within(&create, time.saturating_sub(began.elapsed()).max(LOOK_AGAIN));
+            let _ = output_within(&pods.ctr(&["containers", "delete", "cancelled"]), self.limit);
+        }
+    }
+
+    /// Pulls the image only if the node lacks it, as a kubelet does by default. Returns the container's output.
+    fn start(&self, node: &Node, wanted: &Wanted) -> Result<String> {
         let (began, (sender, started)) = (Instant::now(), std::sync::mpsc::channel());
         let container = std::thread::scope(|scope| {
-            scope.spawn(move || drop(sender.send(Ctr.start(node, &wanted, "app"))));
+            scope.spawn(move || drop(sender.send(Ctr.start(node, wanted, &wanted.reference.tag))));
             started.recv_timeout(self.limit).or_else(|_| {
                 // A start waits for its layers without a limit, and ends only with containerd.
                 node.containerd.kill()?;
@@ -91,10 +152,23 @@ impl Trial<'_> {
         Ok(container.first_output(self.limit.saturating_sub(began.elapsed()))?.line)
     }
 
-    fn download(&self, mut client: Command, dir: &Path) -> Result<String> {
-        output_within(client.arg("-o").arg(dir.join(FILE)), self.limit)?;
+    fn download(&self, origin: &Origin, mut client: Command, dir: &Path) -> Result<String> {
+        client.arg("-o").arg(dir.join(FILE));
+        if let Some(behaviour @ (Behaviour::Late | Behaviour::Silent | Behaviour::Cancel)) =
+            self.case.behaviour
+        {
+            let _ = output_within(&client, self.case.cancel_after.unwrap_or(self.limit));
+            if behaviour != Behaviour::Cancel {
+                origin.repair();
+            }
+        }
+        output_within(&client, self.limit)?;
         output(command("md5sum", [FILE]).current_dir(dir))
     }
+}
+
+fn pull(node: &Node, wanted: &Wanted, limit: Duration) -> Result<()> {
+    Cri { deadline: Some(limit), ..Cri::default() }.pull(node, wanted)
 }
 
 fn observe(origin: &Origin, download: impl FnOnce() -> Result<String>) -> Outcome {
