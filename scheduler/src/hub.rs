@@ -369,7 +369,7 @@ impl State {
         self.sessions.values().filter(|session| session.is_seed).nth(1).is_some()
     }
 
-    /// Several seeds share the downloads of one plain pull from each repository. A single one keeps that limit by itself.
+    /// Several seeds share the downloads of one plain pull for each image. A single one keeps that limit by itself.
     fn tell_budgets(&self, is_told: impl Fn(&Session) -> bool) {
         let of_hosts = self.budgets.limits();
         let shared = self.has_several_seeds().then(|| OriginBudget::of_plain_pull(EACH_REPOSITORY));

@@ -1,4 +1,4 @@
-//! Access traces, of one image and from one release to the next.
+//! Access traces and downloads, of one image and from one release to the next.
 
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
@@ -153,4 +153,26 @@ async fn a_rebuilt_layer_keeps_its_place_in_the_order_of_reads() {
     let order: Vec<_> =
         runs().await.iter().map(|run| (run.layer == second.digest.0, run.first_chunk)).collect();
     assert_eq!(order, [(false, 4), (true, 3), (false, 0), (true, 1), (false, 7)]);
+}
+
+/// The large release has more layers than a seed reads from one registry at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_release_does_not_wait_for_the_large_one_that_it_replaces() {
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
+    let large = Vec::from_iter((1..=9).map(|files| TestLayer::noise(files, FILE_BYTES).push(&registry)));
+    let fix = TestLayer::noise(1, 100);
+    let (reference, _hold) = (fix.push(&registry), registry.withhold(FILE_BYTES / 2..usize::MAX));
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let downloads = || {
+        let whole = registry.seen().into_iter().filter(|seen| seen.method == "GET" && seen.range.is_none());
+        whole
+            .filter(|seen| large.iter().any(|it| seen.target.ends_with(&format!("/blobs/{}", it.digest))))
+            .count()
+    };
+    announce(&node, 1, &Vec::from_iter(&large)).await;
+    until("three layers are being downloaded", async || downloads() >= 3).await;
+    announce(&node, 2, &[&reference]).await;
+    node.assert_reads(&reference, &fix).await;
+    assert_eq!(downloads(), 3);
 }

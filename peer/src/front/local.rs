@@ -118,6 +118,7 @@ impl LocalService {
         let mut opens = Vec::new();
         for layer in layers.iter().map(Content::from) {
             self.services.engine.completer.note_pull(layer.task());
+            self.services.engine.opener.note_image(&layer, manifest);
             if image.wants_blobs {
                 self.services.engine.opener.want_blob(&layer);
             }

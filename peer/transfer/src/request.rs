@@ -36,6 +36,9 @@ pub struct Open {
     /// A preheat fetches the layer's blob too, so a peer that must build the layer reads that blob and not the registry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub from_blob: bool,
+    /// The manifest of the image for which the asker wants the layer. Each image has its own limit of downloads from a registry.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image: Option<Sha256Digest>,
     /// The asker can supply the layer's blob to a seed that cannot read the registry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub supplies: bool,
@@ -95,6 +98,7 @@ impl Open {
             index_only: false,
             keep_blob: false,
             from_blob: false,
+            image: None,
             supplies: false,
             for_pod: false,
             early: 0,

@@ -5,7 +5,7 @@ use std::ops::{Index, IndexMut};
 
 /// containerd downloads this many layers of an image at once.
 pub const PLAIN_DOWNLOADS: usize = 3;
-/// In the place of a host, this gives each `registry/repository` a budget of its own. It covers only blobs that a registry serves itself.
+/// In the place of a host, this gives each `registry/repository[@manifest]` a budget of its own. It covers only blobs that a registry serves itself.
 pub const EACH_REPOSITORY: &str = "*/*";
 
 /// The most that all peers of a cluster together ask of one host; nothing for no limit.

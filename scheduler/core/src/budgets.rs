@@ -20,7 +20,7 @@ const MAX_REPOSITORIES: usize = 4096;
 #[derive(Debug, Default)]
 pub struct Budgets {
     hosts: BTreeMap<String, HostBudget>,
-    /// By `registry/repository`, while a seed downloads from one or waits for that.
+    /// By `registry/repository`, with `@manifest` for a known image, while a seed downloads from one or waits for that.
     repositories: BTreeMap<String, HostBudget>,
 }
 

@@ -5,7 +5,7 @@ use d7y_peer_core::policy::{
     BACK_TO_SOURCE_SLOTS, FIRST_READ_SLOTS, IMAGE_SLOTS, IMAGE_SLOTS_OF_ONE, REGISTRY_SLOTS, SHARED_SLOTS,
     SLOTS_OF_ONE, SMALL_FILE_BYTES,
 };
-use d7y_types::Content;
+use d7y_types::{Content, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -35,9 +35,11 @@ impl ReadSlots {
 
     /// One for the first read of a task. No layer waits behind files, and no package behind weights; the shards of a model count as
     /// images do, so that 14 of one host are read at once.
-    pub async fn opening(&self, content: &Content) -> Slot {
+    pub async fn opening(&self, content: &Content, image: Option<Sha256Digest>) -> Slot {
         if content.is_blob() {
-            return self.openings.acquire(content.host(), content.repository()).await;
+            let image =
+                image.map_or_else(|| content.repository().to_owned(), |manifest| manifest.to_string());
+            return self.openings.acquire(content.host(), &image).await;
         }
         let is_small = content.bytes().is_some_and(|bytes| bytes < SMALL_FILE_BYTES);
         let slots = if is_small { &self.small_files } else { &self.files };

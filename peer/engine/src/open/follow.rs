@@ -10,12 +10,15 @@ use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging};
 use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, ParentWidth, Supply};
-use d7y_types::{Content, FailureCode, Moment, TaskId};
+use d7y_types::{Content, FailureCode, Moment, Sha256Digest, TaskId};
+use parking_lot::Mutex;
 
 use super::early::EarlyParent;
 use crate::access::Access;
+use crate::bounded::Lru;
 use crate::clock;
 use crate::cluster::seeds::SeedBook;
+use crate::content::names::MAX_TASKS;
 use crate::content::{OriginReads, RecentTasks, can_be_supplied, is_guarded};
 use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain, unreachable};
@@ -50,6 +53,8 @@ pub struct Upstream {
     pub wanted_blobs: Arc<RecentTasks>,
     /// The layers whose blobs a preheat fetches too.
     pub built_from_blobs: Arc<RecentTasks>,
+    /// For each layer, the manifest of the last image that has wanted it.
+    pub images: Arc<Mutex<Lru<TaskId, Sha256Digest, MAX_TASKS>>>,
 }
 
 /// The proofs with which a task is opened at a parent.
@@ -155,6 +160,10 @@ impl Upstream {
         std::future::pending().await
     }
 
+    pub fn image_of(&self, content: &Content) -> Option<Sha256Digest> {
+        self.images.lock().get(&content.task()).copied()
+    }
+
     async fn open_in_zone(&self, content: &Content) -> Open {
         let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
         let keep_blob = self.wanted_blobs.has(content.task());
@@ -163,6 +172,7 @@ impl Upstream {
             zone,
             keep_blob,
             from_blob,
+            image: self.image_of(content),
             for_pod: self.reads.names.is_for_pod(content),
             ..Open::new(content)
         }

@@ -28,7 +28,7 @@ use d7y_origin::FileAccess;
 use d7y_peer_core::{Headway, Kind, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
-use d7y_types::{Content, FailureCode, TaskId};
+use d7y_types::{Content, FailureCode, Sha256Digest, TaskId};
 use tokio::sync::watch;
 
 use self::follow::Upstream;
@@ -87,6 +87,7 @@ impl Opener {
             reads: reads.clone(),
             wanted_blobs: Arc::default(),
             built_from_blobs: Arc::default(),
+            images: Arc::default(),
         };
         let this = Arc::new(Self {
             config,
@@ -181,6 +182,11 @@ impl Opener {
         if is_guarded(content) {
             self.openings.forget_denial(content.task());
         }
+    }
+
+    /// Notes the image for which a layer is about to be opened, so that its download waits for no other image's.
+    pub fn note_image(&self, layer: &Content, manifest: Sha256Digest) {
+        self.upstream.images.lock().put(layer.task(), manifest);
     }
 
     pub(crate) fn hear_of_pod(&self, content: &Content) {

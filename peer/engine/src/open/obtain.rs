@@ -237,9 +237,13 @@ impl Opener {
             if is_repeated {
                 reads.origin = Arc::new(reads.origin.for_retrying_caller());
             }
+            let image = self.upstream.image_of(content);
+            if let Some(manifest) = image {
+                reads.origin = Arc::new(reads.origin.for_image(manifest));
+            }
             reads.blob_copy = self.begin_blob_copy(&name.content);
             let read = async {
-                let _slot = self.origin_reads.slots.opening(&name.content).await;
+                let _slot = self.origin_reads.slots.opening(&name.content, image).await;
                 let _under_way = self.tasks.shutdown().delay_stop();
                 reporter.meter.reset();
                 tokio::select! {

@@ -131,6 +131,9 @@ impl Uploads {
         if open.keep_blob {
             self.opener.keep_blob(&open.content);
         }
+        if let Some(manifest) = open.image {
+            self.opener.note_image(&open.content, manifest);
+        }
         if open.from_blob {
             self.opener.build_from_blob(&open.content);
         }

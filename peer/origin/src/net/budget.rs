@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use d7y_types::{BudgetDemand, EACH_REPOSITORY, Expense, Expenses, LayerRef, Mentions, OriginBudget};
+use d7y_types::{BudgetDemand, EACH_REPOSITORY, Expense, Expenses, Mentions, OriginBudget};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -158,8 +158,8 @@ impl BudgetTurns {
     }
 
     /// Waits for a download's turn among the seeds; nothing unless the scheduler gives such turns.
-    pub(crate) async fn turn_in_repository(&self, blob: &LayerRef) -> Option<BudgetTurn> {
-        let name = self.covers(EACH_REPOSITORY).then(|| format!("{}/{}", blob.registry, blob.repository))?;
+    pub(crate) async fn turn_in_pull(&self, name: String) -> Option<BudgetTurn> {
+        let name = self.covers(EACH_REPOSITORY).then_some(name)?;
         {
             let mut hosts = self.hosts.lock();
             if hosts.len() > MAX_BUDGETS {

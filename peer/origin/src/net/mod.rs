@@ -36,7 +36,7 @@ pub(crate) use proxy::{Proxies, Proxy, ProxyConnector, login_of};
 pub(crate) use pulls::PullSlot;
 pub use stats::HostStats;
 pub(crate) use stats::{Host, Hosts};
-pub(crate) use storage::{RequestUrls, is_signed};
+pub(crate) use storage::is_signed;
 pub(crate) use stranded::unless_stranded;
 pub(crate) use tls::Trust;
 pub(crate) use transport::{

@@ -29,6 +29,9 @@ pub(crate) struct Patience {
     pub caller_retries: bool,
     /// The read is for all the rest of a blob. A range or a manifest is one of many requests, which the caller would all repeat.
     pub is_blob_stream: bool,
+    /// A silent body is replaced after the short timeout, because every client that tries again would join it. That happens only once: if
+    /// the next one is silent too, the server is slow, and may begin again for each request.
+    pub replaces_silence: bool,
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,

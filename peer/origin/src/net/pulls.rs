@@ -1,10 +1,11 @@
-//! Limits the blobs that are downloaded at once from a repository whose registry serves them itself.
+//! Limits the blobs that are downloaded at once for an image whose registry serves them itself, as containerd does for each pull.
 //!
+//! The blobs of a repository whose image is not known count as one image.
 //! Several seeds also take turns at their scheduler, because each reads some of an image's layers.
 
 use std::sync::{Arc, Weak};
 
-use d7y_types::{LayerRef, PLAIN_DOWNLOADS};
+use d7y_types::{LayerRef, PLAIN_DOWNLOADS, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -17,7 +18,8 @@ pub(crate) struct PullSlots(Mutex<Vec<Weak<Pull>>>);
 #[derive(Debug)]
 struct Pull {
     blob: LayerRef,
-    /// Shared by the downloads of one repository.
+    image: Option<Sha256Digest>,
+    /// Shared by the downloads of one image.
     free: Arc<Semaphore>,
     stage: Mutex<PullStage>,
 }
@@ -37,18 +39,25 @@ pub(crate) struct PullSlot {
 
 impl PullSlots {
     /// The wait has no limit of its own. Downloads for the store end, or fail after their timeouts.
-    pub async fn acquire(&self, blob: &LayerRef, budgets: &BudgetTurns) -> PullSlot {
+    pub async fn acquire(
+        &self,
+        blob: &LayerRef,
+        image: Option<Sha256Digest>,
+        budgets: &BudgetTurns,
+    ) -> PullSlot {
         let pull = {
             let mut pulls = self.0.lock();
             pulls.retain(|pull| pull.strong_count() > 0);
-            let other = of_repository(&pulls, blob).next();
+            let other = of_repository(&pulls, blob).find(|it| it.image == image);
             let free = other.map_or_else(|| Arc::new(Semaphore::new(PLAIN_DOWNLOADS)), |it| it.free.clone());
-            let pull = Arc::new(Pull { blob: blob.clone(), free, stage: Mutex::new(PullStage::Queued) });
+            let pull =
+                Arc::new(Pull { blob: blob.clone(), image, free, stage: Mutex::new(PullStage::Queued) });
             pulls.push(Arc::downgrade(&pull));
             pull
         };
         let permit = pull.free.clone().acquire_owned().await.expect("the slots are never closed");
-        let turn = budgets.turn_in_repository(blob).await;
+        let suffix = image.map(|manifest| format!("@{manifest}")).unwrap_or_default();
+        let turn = budgets.turn_in_pull(format!("{}/{}{suffix}", blob.registry, blob.repository)).await;
         *pull.stage.lock() = PullStage::Requested;
         PullSlot { pull, _held: (permit, turn) }
     }

@@ -32,7 +32,7 @@ use crate::net::proxy::{Proxies, ProxyConnector};
 use crate::net::pulls::PullSlots;
 use crate::net::resets::Resets;
 use crate::net::stats::{Host, Hosts};
-use crate::net::storage::has_storage_headers;
+use crate::net::storage::STORAGE_HEADERS;
 
 /// Load balancers drop idle connections after a minute or more.
 const IDLE_CONNECTION: Duration = Duration::from_secs(50);
@@ -187,10 +187,13 @@ impl Transport {
         let host = self.hosts.get(&name);
         self.note_limit(&host, ask, &head, patience);
         if head.status.is_success() && ask.lane != Lane::Manifests {
-            host.sends_storage_headers.store(has_storage_headers(&head.headers), Ordering::Relaxed);
+            let has_any = STORAGE_HEADERS.iter().any(|name| head.headers.contains_key(*name));
+            host.sends_storage_headers.store(has_any, Ordering::Relaxed);
         }
         let idle = match ask.lane {
-            Lane::Blob | Lane::File if patience.bulk_expense == Expense::Download => {
+            Lane::Blob | Lane::File
+                if patience.bulk_expense == Expense::Download && !patience.replaces_silence =>
+            {
                 self.timeouts.idle.map_or(Duration::MAX, Duration::from)
             }
             _ => self.timeouts.short_idle(),

@@ -54,6 +54,7 @@ pub struct Origin {
     pub(crate) bulk_expense: Expense,
     pub(crate) caller_retries: bool,
     pub(crate) contact: Option<Contact>,
+    pub(crate) image: Option<Sha256Digest>,
     pub(crate) known_manifests: Option<Arc<KnownManifests>>,
     /// See [`Self::through`].
     pub(crate) delegate: Option<Arc<dyn Delegate>>,
@@ -143,6 +144,7 @@ impl Origin {
             bulk_expense: Expense::Download,
             caller_retries: false,
             contact: None,
+            image: None,
             known_manifests: None,
             delegate: None,
         })
@@ -170,6 +172,12 @@ impl Origin {
     #[must_use]
     pub fn for_containers(&self) -> Self {
         Self { bulk_expense: Expense::Request, ..self.clone() }
+    }
+
+    /// The same origin for the layers of the image with this manifest. They do not wait for the downloads of other images.
+    #[must_use]
+    pub fn for_image(&self, manifest: Sha256Digest) -> Self {
+        Self { image: Some(manifest), ..self.clone() }
     }
 
     /// The same origin for a caller that retries failed reads itself. A registry's server error before the first byte is not retried
@@ -242,7 +250,8 @@ impl Origin {
     /// Only what retrying did not or could not mend.
     pub async fn open_blob(&self, layer: &LayerRef, offset: u64) -> Result<BlobStream, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::at(offset)).await
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start { offset, ..Start::default() })
+            .await
     }
 
     /// As [`Self::open_blob`] from the beginning, and of the registry itself where it is reached: one of the mirrors has sent what is not
@@ -252,7 +261,7 @@ impl Origin {
     /// As [`Self::open_blob`].
     pub async fn open_blob_at_registry(&self, layer: &LayerRef) -> Result<BlobStream, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?.registry_first();
-        BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::at(0)).await
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::default()).await
     }
 
     /// True while the registry itself is sending a blob of this repository, or this blob waits for other seeds' downloads. Requests

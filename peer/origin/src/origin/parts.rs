@@ -4,7 +4,7 @@ use d7y_types::{ByteRange, LayerRef};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Patience, Reply, RequestUrls, Want, content_range};
+use crate::net::{Patience, Reply, Want, content_range};
 use crate::origin::Origin;
 use crate::registry::{Capability, Object, ObjectAsk, Target};
 
@@ -70,8 +70,7 @@ impl Origin {
             if !is_part {
                 return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange });
             }
-            let is_from_storage =
-                self.fetcher.transport.is_storage(RequestUrls { asked, url: &reply.url, is_blob: true });
+            let is_from_storage = self.fetcher.transport.is_storage(asked, &reply.url);
             if is_from_storage && reply.url != *asked {
                 self.fetcher.locations.note_redirect(asked.clone(), &reply.url);
             }

@@ -18,7 +18,7 @@ pub struct RangedBlob {
 
 impl RangedBlob {
     /// Starts to read the blob at `offset`, from storage over as many connections as help. A fixed number of `connections` applies to
-    /// any registry. Without storage, the download waits while three others of its repository are running.
+    /// any registry. Without storage, the download waits while three others of its image are running.
     ///
     /// # Errors
     /// As [`Origin::open_blob`].
@@ -85,13 +85,8 @@ impl RangedBlob {
         let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         let ranges = RangeUse { connections, fetched: None };
         let first_end = ranges.first_range(offset, layer.size).map(|range| range.end);
-        let start = Start {
-            offset,
-            first_end,
-            forces_ranges: connections > Some(1),
-            takes_slot: lent_url.is_none(),
-            lent_url,
-        };
+        let (forces_ranges, takes_slot) = (connections > Some(1), lent_url.is_none());
+        let start = Start { offset, first_end, forces_ranges, takes_slot, image: origin.image, lent_url };
         let first = BlobStream::open(origin.fetcher.clone(), layer.clone(), route, start).await?;
         let lacks_ranges = first_end.is_some() && first.first_range().is_none();
         Ok(Self { parts: Ranged::download(first, layer.size, ranges), lacks_ranges })

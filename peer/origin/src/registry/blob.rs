@@ -4,16 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use d7y_types::{ByteRange, LayerRef};
+use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use flate2::write::GzDecoder;
 use http::StatusCode;
 use http::header::CONTENT_ENCODING;
 use url::Url;
 
-use crate::error::{OriginError, ProtocolFault};
-use crate::net::{
-    Body, ContentRange, Host, PullSlot, Reply, RequestUrls, Want, content_length, content_range,
-};
+use crate::error::{OriginError, ProtocolFault, Wait};
+use crate::net::{Body, ContentRange, Host, PullSlot, Reply, Want, content_length, content_range};
 use crate::read::ranged::{Fork, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::registry::fetch::{Fetcher, Object, ObjectAsk};
@@ -37,6 +35,8 @@ pub(crate) struct Start {
     pub forces_ranges: bool,
     /// False for a read that a container or a client is waiting for, or whose pace a client sets.
     pub takes_slot: bool,
+    /// The image with whose other layers it shares the slots.
+    pub image: Option<Sha256Digest>,
     /// The URL to which the registry has redirected another peer. The registry would refuse this one.
     pub lent_url: Option<Url>,
 }
@@ -68,12 +68,6 @@ struct BlobBody {
     coding: Option<Box<Gunzip>>,
 }
 
-impl Start {
-    pub fn at(offset: u64) -> Self {
-        Self { offset, ..Self::default() }
-    }
-}
-
 impl BlobStream {
     /// Connected, or at its end where there is nothing to fetch.
     pub(crate) async fn open(
@@ -82,7 +76,7 @@ impl BlobStream {
         mut route: Route,
         start: Start,
     ) -> Result<Self, OriginError> {
-        route.patience.is_blob_stream = true;
+        (route.patience.is_blob_stream, route.patience.replaces_silence) = (true, true);
         let (position, size) = (start.offset, layer.size);
         if position > size {
             return Err(OriginError::BeyondEnd { offset: position, size });
@@ -125,6 +119,12 @@ impl BlobStream {
 
 impl Retry for BlobRead {
     fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
+        if matches!(error, OriginError::Timeout { wait: Wait::Body, .. })
+            && std::mem::take(&mut self.route.patience.replaces_silence)
+        {
+            // The next response gets all the time that containerd would give it.
+            self.route.patience.arrived();
+        }
         // A refusal is final where the registry is not asked for a new URL.
         match self.direct_url() {
             Some(_) if !error.is_outage() => Err(error),
@@ -209,9 +209,9 @@ impl BlobRead {
         let target = Target { endpoint, repository: &self.layer.repository };
         let object = Object::Blob(self.layer.digest);
         let asked = &endpoint.url(target.repository, object);
-        let to = RequestUrls { asked, url: direct.as_ref().unwrap_or(asked), is_blob: true };
-        let is_forced = self.fetcher.transport.configured_class(to).unwrap_or(self.start.forces_ranges);
-        let is_storage = is_forced || self.fetcher.transport.is_storage(to);
+        let (transport, url) = (&self.fetcher.transport, direct.as_ref().unwrap_or(asked));
+        let is_forced = transport.configured_class(asked, url).unwrap_or(self.start.forces_ranges);
+        let is_storage = is_forced || transport.is_storage(asked, url);
         let up_to = |end: u64| ByteRange::new(self.position, end - self.position);
         let want = match (self.fork, self.start.first_end) {
             _ if !may_use_range => Want::From(0),
@@ -222,8 +222,8 @@ impl BlobRead {
             _ => Want::From(self.position),
         };
         if self.start.takes_slot && self.fork.is_none() && self.slot.is_none() && !is_storage {
-            let transport = &self.fetcher.transport;
-            self.slot = Some(transport.pulls.acquire(&self.layer, &transport.budgets).await);
+            self.slot =
+                Some(transport.pulls.acquire(&self.layer, self.start.image, &transport.budgets).await);
         }
         let blob = ObjectAsk { object, want };
         let reply = match &direct {
@@ -235,8 +235,8 @@ impl BlobRead {
             None => self.fetcher.get(target, blob, patience).await?,
         };
         if self.fork.is_none() {
-            let (to, transport) = (RequestUrls { url: &reply.url, ..to }, &self.fetcher.transport);
-            match transport.configured_class(to).unwrap_or(is_forced) || transport.is_storage(to) {
+            let is_forced = transport.configured_class(asked, &reply.url).unwrap_or(is_forced);
+            match is_forced || transport.is_storage(asked, &reply.url) {
                 true => self.slot = None,
                 false => self.start.first_end = None,
             }

@@ -11,8 +11,7 @@ use url::Url;
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
 use crate::net::{
-    Ask, DelegatedRequest, Delegates, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, Want,
-    host_and_port,
+    Ask, DelegatedRequest, Delegates, Lane, Patience, Paused, Payload, Reply, Transport, Want, host_and_port,
 };
 use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
@@ -347,7 +346,7 @@ impl Fetcher {
             credentials.insert(AUTHORIZATION, authorization.header.clone());
         }
         let send = async |hop: &mut Hop, credentials: HeaderMap, patience: &mut Patience| {
-            let is_storage = self.transport.is_storage(RequestUrls { asked, url: &hop.url, is_blob: true });
+            let is_storage = self.transport.is_storage(asked, &hop.url);
             let want = ask.want.at(is_storage);
             let mut headers = want.headers();
             headers.extend(credentials);
@@ -391,12 +390,8 @@ impl Fetcher {
         let policy = if matches!(ask.object, Object::Blob(_)) { Policy::Blob } else { Policy::Manifest };
         let (reply, speaker) = Hop::first(asked.clone()).follow(policy, &credentials, patience, send).await?;
         if policy == Policy::Blob && ask.want != Want::Head && reply.status.is_success() {
-            let is_storage = self.transport.is_storage(RequestUrls { asked, url: &reply.url, is_blob: true });
-            self.transport
-                .hosts
-                .get(&host_and_port(asked))
-                .has_storage_for_blobs
-                .store(is_storage, Ordering::Relaxed);
+            let host = self.transport.hosts.get(&host_and_port(asked));
+            host.has_storage_for_blobs.store(self.transport.is_storage(asked, &reply.url), Ordering::Relaxed);
         }
         Ok((reply, speaker))
     }

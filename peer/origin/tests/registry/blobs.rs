@@ -1,5 +1,8 @@
+use std::time::Duration;
+
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_origin::{Origin, RangedBlob, RegistryConfig};
+use d7y_types::Sha256Digest;
 use futures_util::future::join_all;
 
 use crate::scripted::NOBODY;
@@ -178,13 +181,32 @@ async fn stalls() {
     join_all(cases.into_iter().map(|case| check(origin, case, Ending::Orderly))).await;
 }
 
+/// With the default timeouts. The second silence is the server's, which would begin again for a third request.
+#[tokio::test]
+async fn a_silent_response_is_replaced_once() {
+    let (registry, layer) = serving(Access::Open, SIZE).await;
+    registry.then([Turn::Stall(10_000), Turn::Stall(10_000)]);
+    let origin = origin();
+    let mut stream = origin.open_blob(&layer, 0).await.unwrap();
+    for (requests, silent_millis) in [(1, 29_900), (2, 290_000)] {
+        while stream.position() < requests * 10_000 {
+            let next = tokio::time::timeout(Duration::from_secs(60), stream.next()).await;
+            next.expect("the silent response is replaced").unwrap().unwrap();
+        }
+        tokio::time::pause();
+        assert!(tokio::time::timeout(Duration::from_millis(silent_millis), stream.next()).await.is_err());
+        tokio::time::resume();
+        assert_eq!(origin.stats()[0].requests, requests);
+    }
+}
+
 /// A virus scanner trickles a response while it scans the blob, and would begin again for another request.
 #[tokio::test]
 async fn a_response_that_trickles_is_read_to_its_end() {
     let (registry, layer) = serving(Access::Open, 20).await;
     registry.always(Turn::Drip(1));
     let mut config = crate::config();
-    config.timeouts.no_progress = std::time::Duration::from_millis(1500).into();
+    config.timeouts.no_progress = Duration::from_millis(1500).into();
     assert_reads(&Origin::new(config).unwrap(), &layer, &content(20)).await;
     assert_eq!(registry.seen().len(), 1);
 }
@@ -195,7 +217,7 @@ async fn a_mirror_that_falls_silent_is_left_for_the_registry() {
         (serving(Access::Open, SIZE).await, serving(Access::Open, SIZE).await);
     mirror.always(Turn::Stall(1000));
     let mut config = crate::config();
-    config.timeouts.no_progress = std::time::Duration::from_secs(2).into();
+    config.timeouts.no_progress = Duration::from_secs(2).into();
     config
         .registries
         .push(RegistryConfig { mirrors: vec![mirror.host()], ..RegistryConfig::new(registry.host()) });
@@ -210,7 +232,7 @@ async fn a_refusal_holds_back_its_own_repository_and_no_other() {
         let [same, other] = ["app", "other"].map(|repository| registry.add_blob(repository, content(2)));
         registry.then([Turn::Status(status, vec![("retry-after", "3600".to_owned())], String::new())]);
         let mut config = crate::config();
-        config.retry.max_retry_after = std::time::Duration::from_secs(3600).into();
+        config.retry.max_retry_after = Duration::from_secs(3600).into();
         let origin = Origin::new(config).unwrap();
         assert!(read(&origin, &refused, 0).await.1.is_err());
         assert_eq!(kind(&read(&origin, &same, 0).await.1), "rate-limited");
@@ -241,6 +263,28 @@ async fn a_repository_gets_three_downloads_at_once() {
     open.pop();
     fourth.await.unwrap();
     assert!(!origin.is_queued(&layer));
+}
+
+#[tokio::test]
+async fn each_image_of_a_repository_gets_three_downloads() {
+    let (registry, layer) = serving(Access::Open, SIZE).await;
+    let (origin, mut open) = (origin(), Vec::new());
+    for image in [1, 2].map(|number| origin.for_image(Sha256Digest([number; 32]))) {
+        for _ in 0..3 {
+            let opened =
+                tokio::time::timeout(Duration::from_secs(60), RangedBlob::open(&image, &layer, 0, None));
+            open.push(opened.await.expect("it waits for no other image").unwrap());
+        }
+        let queued = async {
+            while !origin.is_queued(&layer) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            _ = RangedBlob::open(&image, &layer, 0, None) => panic!("a fourth download has begun"),
+            () = queued => assert_eq!(registry.seen().len(), open.len()),
+        }
+    }
 }
 
 #[tokio::test]
@@ -306,7 +350,7 @@ async fn a_read_that_is_dropped_while_it_waits_loses_nothing() {
     let mut stream = Origin::new(config).unwrap().open_blob(&layer, 0).await.unwrap();
     let mut received = Vec::new();
     loop {
-        let nap = std::time::Duration::from_millis(20);
+        let nap = Duration::from_millis(20);
         match tokio::time::timeout(nap, stream.next()).await {
             Err(_) => continue,
             Ok(None) => break,
@@ -325,7 +369,7 @@ async fn blobs_share_the_connections_of_a_host_and_probes_do_not_wait_for_them()
     let (registry, layer) = serving(Access::Open, SIZE).await;
     let mut config = crate::config();
     config.max_connections_per_host = 1.try_into().unwrap();
-    config.timeouts.queue = std::time::Duration::from_millis(50).into();
+    config.timeouts.queue = Duration::from_millis(50).into();
     let origin = Origin::new(config).unwrap();
     let first = origin.open_blob(&layer, 0).await.unwrap();
     origin.probe(&layer).await.unwrap();
