@@ -359,6 +359,12 @@ impl Body {
             let frame =
                 patience.run(&self.host.name, Wait::Body, left, self.incoming.get_mut().frame()).await;
             drop(watch);
+            if matches!(frame, Err(OriginError::Timeout { wait: Wait::Body, .. }))
+                && std::mem::take(&mut patience.replaces_silence)
+            {
+                // The next response gets all the time that containerd would give it.
+                patience.arrived();
+            }
             let frame = frame.map_err(BodyFault::Stalled)?;
             self.waited = Duration::ZERO;
             let frame = match frame {

@@ -10,7 +10,7 @@ use http::StatusCode;
 use http::header::CONTENT_ENCODING;
 use url::Url;
 
-use crate::error::{OriginError, ProtocolFault, Wait};
+use crate::error::{OriginError, ProtocolFault};
 use crate::net::{Body, ContentRange, Host, PullSlot, Reply, Want, content_length, content_range};
 use crate::read::ranged::{Fork, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
@@ -119,12 +119,6 @@ impl BlobStream {
 
 impl Retry for BlobRead {
     fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
-        if matches!(error, OriginError::Timeout { wait: Wait::Body, .. })
-            && std::mem::take(&mut self.route.patience.replaces_silence)
-        {
-            // The next response gets all the time that containerd would give it.
-            self.route.patience.arrived();
-        }
         // A refusal is final where the registry is not asked for a new URL.
         match self.direct_url() {
             Some(_) if !error.is_outage() => Err(error),

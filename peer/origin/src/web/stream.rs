@@ -89,6 +89,7 @@ impl WebRead {
     pub fn into_download(mut self, ranges: RangeUse) -> BodyStream {
         let size =
             self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest)).unwrap_or(0);
+        self.patience.replaces_silence = size > 0;
         self.first_end = ranges.first_range(self.position, size).map(|range| range.end);
         let download = move |first| Ranged::download(first, size, ranges);
         Resumed::new(self).connect().map_ok(download).try_flatten_stream().boxed()

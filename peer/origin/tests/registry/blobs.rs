@@ -181,25 +181,6 @@ async fn stalls() {
     join_all(cases.into_iter().map(|case| check(origin, case, Ending::Orderly))).await;
 }
 
-/// With the default timeouts. The second silence is the server's, which would begin again for a third request.
-#[tokio::test]
-async fn a_silent_response_is_replaced_once() {
-    let (registry, layer) = serving(Access::Open, SIZE).await;
-    registry.then([Turn::Stall(10_000), Turn::Stall(10_000)]);
-    let origin = origin();
-    let mut stream = origin.open_blob(&layer, 0).await.unwrap();
-    for (requests, silent_millis) in [(1, 29_900), (2, 290_000)] {
-        while stream.position() < requests * 10_000 {
-            let next = tokio::time::timeout(Duration::from_secs(60), stream.next()).await;
-            next.expect("the silent response is replaced").unwrap().unwrap();
-        }
-        tokio::time::pause();
-        assert!(tokio::time::timeout(Duration::from_millis(silent_millis), stream.next()).await.is_err());
-        tokio::time::resume();
-        assert_eq!(origin.stats()[0].requests, requests);
-    }
-}
-
 /// A virus scanner trickles a response while it scans the blob, and would begin again for another request.
 #[tokio::test]
 async fn a_response_that_trickles_is_read_to_its_end() {

@@ -1,6 +1,6 @@
 //! Unusual answers to the request that resumes a download. Servers have given each of them to other clients.
 
-use d7y_origin::FileAccess;
+use d7y_origin::{FileAccess, RangedBlob};
 use d7y_types::FileRef;
 use futures_util::TryStreamExt;
 
@@ -50,4 +50,29 @@ async fn blobs_and_files_resume_after_unusual_answers() {
         failed.extend((!matches!(received, Ok(true))).then(|| format!("file, {what}: {received:?}")));
     }
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+/// With the default timeouts. The second silence is the server's, which would begin again for a third request.
+#[tokio::test]
+async fn a_silent_response_is_replaced_once() {
+    for is_blob in [true, false] {
+        let (server, origin) = (Server::start(|it| file(it).stalled(CUT)), origin());
+        let wanted = FileRef::new(server.url("/file"), version(Some(BYTES)));
+        let mut stream = match is_blob {
+            true => RangedBlob::open(&origin, &server.blob(BYTES), 0, None).await.unwrap().into_stream(),
+            false => origin.download_file(&wanted, &FileAccess::default(), 0, Default::default()).unwrap(),
+        };
+        let mut received = Vec::new();
+        for (requests, silent_millis) in [(1, 29_900), (2, 290_000)] {
+            while received.len() < requests * CUT {
+                let next = tokio::time::timeout(Duration::from_secs(60), stream.try_next()).await;
+                received.extend(next.expect("the silent response is replaced").unwrap().unwrap());
+            }
+            tokio::time::pause();
+            let next = tokio::time::timeout(Duration::from_millis(silent_millis), stream.try_next()).await;
+            tokio::time::resume();
+            assert_eq!((next.is_err(), origin.stats()[0].requests), (true, requests as u64), "{is_blob}");
+        }
+        assert!(FILE.starts_with(&received));
+    }
 }
