@@ -127,8 +127,8 @@ pub struct Timeouts {
     /// download of a file in one response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response: Option<HumanDuration>,
-    /// Timeout for receiving the next bytes of a response body. Default: 30s, or `noProgress` for the download of a blob or file in
-    /// one response.
+    /// Timeout for receiving the next bytes of a response body. Default: 30s. A download in one response gets `noProgress`
+    /// after its first timeout, or if it cannot be resumed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle: Option<HumanDuration>,
     /// Maximum total time that a read waits for the network without receiving a byte, including retries. Default: 5m.

@@ -19,7 +19,7 @@ impl Transport {
             let paths = ["/registry-v2/docker/registry/v2/blobs/", "/artifacts-downloads/namespaces/"];
             paths.iter().any(|path| url.path().starts_with(path))
                 || is_signed(url.as_str())
-                || url.query_pairs().any(|(name, _)| name == "auth_key")
+                || url.query_pairs().any(|(name, _)| matches!(&*name, "auth_key" | "X-Amz-Signature"))
                 || self.hosts.get(&host_and_port(url)).sends_storage_headers.load(Ordering::Relaxed)
         })
     }

@@ -83,13 +83,13 @@ async fn storage_is_known_by_its_headers_or_by_a_redirect_within_the_registry() 
         let ranges = bucket.seen("range");
         assert!(ranges[0] == "-" && are_closed(&ranges[1..]), "{ranges:?}");
     }
-    let registry = Server::start(|it| match it.target == "/downloads" {
+    let registry = Server::start(|it| match it.target == "/artifacts-downloads/namespaces/a" {
         true => served(it),
-        false => Reply::redirect(307, "/downloads"),
+        false => Reply::redirect(307, "/artifacts-downloads/namespaces/a"),
     });
     assert_eq!(copies(&origin(), &registry, true, 0).await, 1.0);
     assert!(are_closed(&registry.seen("range")[1..]));
-    assert!(registry.asked()[1..].iter().all(|it| it.target == "/downloads"));
+    assert!(registry.asked()[1..].iter().all(|it| it.target == "/artifacts-downloads/namespaces/a"));
 }
 
 #[tokio::test]
