@@ -4,15 +4,16 @@
 //! (`system`). Ranges, uploads, the pipeline and layer builders reserve from one half, and the write buffer may fill the other.
 //! A seed's overflow is outside the budget, because it can be discarded at once (`docs/adr/0055`).
 //!
-//! No work waits for memory, so none can block another. Each may always reserve what it needs to advance: one range, one batch,
-//! one piece, or two builder threads. It takes more only while [`MemoryBudget::free_bytes`] allows. Reservations beyond their half
-//! are taken from the write buffer.
+//! Only a layer's build waits for memory, as it grows ([`Reserved::grow`]). All work may reserve what it needs to advance: one range,
+//! one batch, one piece, or two builder threads. It takes more only while [`MemoryBudget::free_bytes`] allows. Reservations beyond
+//! their half are taken from the write buffer.
 
+mod growth;
 mod system;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 
 use system::Memory;
 
@@ -35,12 +36,15 @@ pub struct MemoryBudget(Arc<Account>);
 pub struct Reserved {
     budget: MemoryBudget,
     bytes: u64,
+    grown_bytes: AtomicU64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Account {
     reservable_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
+    most_build_bytes: AtomicU64,
+    builds: Mutex<Vec<Weak<Reserved>>>,
 }
 
 impl Default for MemoryBudget {
@@ -52,13 +56,14 @@ impl Default for MemoryBudget {
 impl MemoryBudget {
     /// A budget with this room for reservations.
     pub fn reservable(bytes: u64) -> Self {
-        Self(Arc::new(Account { reservable_bytes: bytes.into(), reserved_bytes: 0.into() }))
+        let (reservable_bytes, most_build_bytes) = (bytes.into(), u64::MAX.into());
+        Self(Arc::new(Account { reservable_bytes, most_build_bytes, ..Account::default() }))
     }
 
     /// Succeeds even if the bytes are not free.
     pub fn reserve(&self, bytes: u64) -> Reserved {
         self.0.reserved_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Reserved { budget: self.clone(), bytes }
+        Reserved { budget: self.clone(), bytes, grown_bytes: 0.into() }
     }
 
     /// The bytes that all reservations together should stay within.
@@ -79,6 +84,8 @@ impl MemoryBudget {
 
     fn resize(&self, memories: &[Memory], buffered_bytes: u64) -> u64 {
         let Some(total) = memories.iter().map(|memory| memory.total_bytes).min() else { return 0 };
+        // The last third is for the budget, which is a quarter, and for the process itself.
+        self.0.most_build_bytes.store(total / 3 * 2, Ordering::Relaxed);
         let (usual, reserved) =
             ((total / PART_OF_ALL).min(MOST_BYTES), self.0.reserved_bytes.load(Ordering::Relaxed));
         let spare = memories.iter().map(|memory| memory.spare_bytes + buffered_bytes + reserved);
@@ -90,7 +97,7 @@ impl MemoryBudget {
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.budget.0.reserved_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.0.reserved_bytes.fetch_sub(self.bytes + *self.grown_bytes.get_mut(), Ordering::Relaxed);
     }
 }
 

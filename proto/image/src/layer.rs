@@ -61,6 +61,10 @@ pub enum LayerError {
 /// would make every entry cost milliseconds.
 const FREE_STEPS: u64 = 1 << 20;
 const STEPS_PER_ENTRY: u64 = 256;
+/// The memory of a file without its name: 96 bytes for its node, 70 in its directory, and 90 while the bootstrap is written.
+const FILE_BYTES: usize = 256;
+/// The further memory of a directory, a symbolic link or an extended attribute: its own allocations, and its place in the bootstrap.
+const EXTRA_BYTES: usize = 400;
 
 /// What bounds the memory that a layer's tree takes.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +80,7 @@ pub(crate) struct LayerBuilder {
     entries: u32,
     metadata_bytes: u64,
     steps: u64,
+    grown_bytes: usize,
 }
 
 /// What an entry's path asks for. The components lead to the directory.
@@ -89,7 +94,12 @@ enum Target<'p> {
 
 impl LayerBuilder {
     pub(crate) fn new(limits: TreeLimits) -> Self {
-        Self { tree: Tree::new(), limits, entries: 0, metadata_bytes: 0, steps: 0 }
+        Self { tree: Tree::new(), limits, entries: 0, metadata_bytes: 0, steps: 0, grown_bytes: 0 }
+    }
+
+    /// Estimates the memory that the entries since the last call take in the tree and in its bootstrap.
+    pub(crate) fn take_growth(&mut self) -> u64 {
+        std::mem::take(&mut self.grown_bytes) as u64
     }
 
     pub(crate) fn finish(self) -> Tree {
@@ -137,6 +147,7 @@ impl LayerBuilder {
         };
         let xattrs: usize = entry.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         self.metadata_bytes += (entry.path.len() + link + xattrs) as u64;
+        self.grown_bytes += EXTRA_BYTES * (entry.xattrs.len() + link.min(1)) + 2 * (link + xattrs);
         let nodes = self.tree.node_count() as u64;
         if u64::from(self.entries).max(nodes) > u64::from(self.limits.entries) {
             return Err(LayerError::Entries { limit: self.limits.entries });
@@ -206,11 +217,13 @@ impl LayerBuilder {
     }
 
     fn add(&mut self, slot: Slot<'_>, node: Node) -> Result<NodeId, LayerError> {
+        self.grown_bytes += FILE_BYTES + 2 * slot.name.len() + EXTRA_BYTES * usize::from(node.is_directory());
         self.tree.add(slot.parent, slot.name, node).map_err(|error| slot.at.refuse(error))
     }
 
     fn link(&mut self, slot: Slot<'_>, target: NodeId) -> Result<(), LayerError> {
         self.tree.remove(slot.parent, slot.name);
+        self.grown_bytes += FILE_BYTES + 2 * slot.name.len();
         self.tree.link(slot.parent, slot.name, target).map_err(|error| slot.at.refuse(error))
     }
 

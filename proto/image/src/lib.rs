@@ -36,8 +36,8 @@ pub use bootstrap::{
     read_bootstrap, write_bootstrap, write_bootstrap_as, write_image_head,
 };
 pub use build::{
-    BuildError, BuildOptions, CHUNK_BYTES, ChunkSink, Fault, LARGE_CHUNK_BYTES, LARGE_FILE_BYTES, Limit,
-    Limits, ZSTD_LEVEL, build_erofs_layer, build_layer, rebuild_layer,
+    BuildError, BuildMemory, BuildOptions, CHUNK_BYTES, ChunkSink, Fault, LARGE_CHUNK_BYTES,
+    LARGE_FILE_BYTES, Limit, Limits, ZSTD_LEVEL, build_erofs_layer, build_layer, rebuild_layer,
 };
 pub use checkpoints::{Checkpoint, Checkpoints};
 pub use chunk::{CHUNK_RECORD_BYTES, Chunk, Codec, MAX_CHUNK_BYTES, MAX_SPAN_BYTES};

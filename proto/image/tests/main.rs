@@ -7,6 +7,7 @@ mod fixture;
 mod formats;
 mod kernel;
 mod layer;
+mod memory;
 mod mount;
 mod segments;
 mod tar;

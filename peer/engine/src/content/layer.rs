@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use d7y_image::{
-    BuildError, BuildOptions, Checkpoint, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
+    BuildError, BuildMemory, BuildOptions, Checkpoint, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
     rebuild_layer,
 };
 use d7y_memory::Reserved;
@@ -31,6 +31,8 @@ use crate::stored::on_disk;
 const BYTES_PER_WORKER: u64 = 16 << 20;
 /// The memory of a worker's tables and buffers.
 const WORKER_BYTES: u64 = 2 << 20;
+/// A smaller bootstrap comes from a tree of under 10 MiB, which is not worth the milliseconds of a trim.
+const TRIM_FROM_BYTES: usize = 4 << 20;
 /// A lost chunk is read again from the checkpoint before it, which costs about one in this many parts of its layer.
 const CHECKPOINTS: u64 = 16;
 const LEAST_CHECKPOINT_BYTES: u64 = 4 << 20;
@@ -271,18 +273,17 @@ impl OriginReads {
         blob.map_err(|error| failure::of_origin(&error))
     }
 
-    fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> (BuildOptions, Reserved) {
-        let (options, memory) = (BuildOptions::default(), self.origin.memory());
+    fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> (BuildOptions, Arc<Reserved>) {
+        let (mut options, memory) = (BuildOptions::default(), self.origin.memory());
         let more =
             (layer.size / BYTES_PER_WORKER).min((memory.free_bytes() / WORKER_BYTES).saturating_sub(2));
         let (workers, zstd_level) =
             (options.workers.min(2 + more as usize), (!is_uncompressed).then_some(self.zstd_level));
         let checkpoint_every =
             (layer.size / CHECKPOINTS).clamp(LEAST_CHECKPOINT_BYTES, options.checkpoint_every);
-        (
-            BuildOptions { workers, zstd_level, checkpoint_every, ..options },
-            memory.reserve(workers as u64 * WORKER_BYTES),
-        )
+        let reserved = Arc::new(memory.reserve(workers as u64 * WORKER_BYTES));
+        options.limits.memory = Some(Arc::new(LayerMemory(reserved.clone())));
+        (BuildOptions { workers, zstd_level, checkpoint_every, ..options }, reserved)
     }
 
     fn build(
@@ -298,10 +299,23 @@ impl OriginReads {
                 .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, options)),
             _ => build_layer(layer, &mut body, sink, options),
         };
+        // A waiting build allocates on another thread's heap, so it would not reuse the freed tree.
+        if !built.as_ref().is_ok_and(|index| index.bootstrap.len() < TRIM_FROM_BYTES) {
+            d7y_chassis::heap::trim();
+        }
         match (body.failure.take(), built) {
             (Some(origin), Err(_)) => Err(failure::of_origin(&origin)),
             (_, built) => Ok(built),
         }
+    }
+}
+
+#[derive(Debug)]
+struct LayerMemory(Arc<Reserved>);
+
+impl BuildMemory for LayerMemory {
+    fn reserve(&self, bytes: u64) -> std::io::Result<()> {
+        self.0.grow(bytes)
     }
 }
 

@@ -13,14 +13,16 @@ use d7y_types::ChunkHash;
 use zstd::bulk::Compressor;
 
 use super::device::CutChunks;
-use super::{BuildError, BuildOptions, ChunkSink, Limit};
-use crate::chunk::{Chunk, Codec};
+use super::{BuildError, BuildOptions, ChunkSink, Limit, Limits};
+use crate::chunk::{CHUNK_RECORD_BYTES, Chunk, Codec};
 
 /// Chunks that may be under way, in addition to two for each worker. A reader that reaches the bound sleeps until half
 /// of them are done, so it is woken once for many chunks.
 const QUEUED_CHUNKS: usize = 16;
 /// The fastest level that codes literals. A copy for [`ChunkSink::wants_copies`] is only kept in memory.
 const COPY_ZSTD_LEVEL: i32 = 1;
+/// The memory of a chunk in the tables of the builder, the sink and the stored layer, and in the index before and after signing.
+const TABLE_BYTES: u64 = (3 * size_of::<Chunk>() + 2 * CHUNK_RECORD_BYTES) as u64;
 
 /// A chunk to encode; without data a run of zeros.
 pub(super) struct Job {
@@ -40,7 +42,7 @@ pub(super) struct Before {
 pub(super) struct Encoder {
     queue: Arc<Queue>,
     next: u32,
-    limit: u32,
+    limits: Limits,
 }
 
 /// Runs `fill` with an encoder; gives its result, and all chunks as the sink has taken them.
@@ -50,11 +52,11 @@ pub(super) fn run<T>(
     before: Before,
     fill: impl FnOnce(&mut Encoder) -> Result<T, BuildError>,
 ) -> Result<(T, Vec<Chunk>), BuildError> {
-    let workers = options.workers.max(1);
+    let (workers, limits) = (options.workers.max(1), options.limits.clone());
     let queue = Arc::new(Queue { most_chunks: QUEUED_CHUNKS + 2 * workers, ..Queue::default() });
     let output = Mutex::new(Output { sink, before, chunks: Vec::new() });
     let filled = thread::scope(|scope| {
-        let mut encoder = Encoder { queue: queue.clone(), next: before.chunks, limit: options.limits.chunks };
+        let mut encoder = Encoder { queue: queue.clone(), next: before.chunks, limits };
         for _ in 0..workers {
             let work = || {
                 let _guard = StopOnPanic(&queue);
@@ -85,9 +87,10 @@ impl CutChunks for Encoder {
 
     /// Queues a chunk, and waits while the workers have enough to do.
     fn submit(&mut self, job: Job) -> Result<(), BuildError> {
-        if self.next >= self.limit {
-            return Err(BuildError::Limit(Limit::Chunks(self.limit)));
+        if self.next >= self.limits.chunks {
+            return Err(BuildError::Limit(Limit::Chunks(self.limits.chunks)));
         }
+        self.limits.reserve(TABLE_BYTES)?;
         self.next += 1;
         let queue = &*self.queue;
         let mut state = lock(&queue.state);

@@ -14,6 +14,8 @@ use crate::index::LayerIndex;
 use crate::tar::TarError;
 
 const ESCAPED: &[u8] = b"overlay.";
+/// The memory for each byte of metadata that is read. A file has about 64 bytes, and takes 500 in the tree, the maps and the index.
+const MEMORY_PER_BYTE: u64 = 8;
 
 /// As [`build_layer`](super::build_layer). `scratch` is an empty file, which takes the uncompressed image.
 pub fn build_erofs_layer(
@@ -27,9 +29,14 @@ pub fn build_erofs_layer(
     let mut plain = Plain::new(spec, compressed, options).map_err(BuildError::Decompress)?;
     let copied = copy(&mut plain, scratch);
     let (image_bytes, _, samples) = plain.finish(spec, copied, 0)?;
-    let read_at = |at, out: &mut [u8]| scratch.read_exact_at(out, at).ok();
-    let Foreign { mut tree, files } =
-        read_foreign(&read_at, options.limits.of_tree()).map_err(BuildError::Metadata)?;
+    let refusal = std::cell::Cell::new(None);
+    let read_at = |at, out: &mut [u8]| {
+        let reserved = options.limits.reserve(MEMORY_PER_BYTE * out.len() as u64);
+        reserved.map_err(|error| refusal.set(Some(error))).ok()?;
+        scratch.read_exact_at(out, at).ok()
+    };
+    let Foreign { mut tree, files } = read_foreign(&read_at, options.limits.of_tree())
+        .map_err(|why| refusal.take().unwrap_or(BuildError::Metadata(why)))?;
     // Files may share their blocks any number of times.
     let stored = files.keys().flatten().filter(|extent| extent.place.is_some());
     let (bytes, ratio) =

@@ -18,7 +18,8 @@ mod source;
 pub use resume::rebuild_layer;
 pub(crate) use source::compression_of;
 
-use std::io::Read;
+use std::io::{ErrorKind, Read};
+use std::sync::Arc;
 
 use d7y_types::{LayerRef, Sha256Digest};
 
@@ -33,7 +34,7 @@ use crate::tree::{NodeKind, Tree};
 use device::Device;
 use encode::Before;
 pub use erofs::build_erofs_layer;
-use source::{Plain, Seen, SourceFailure};
+use source::{Plain, Seen};
 
 /// The chunk size for ordinary files: a page fault in a small file costs little more than the file.
 pub const CHUNK_BYTES: u32 = 64 << 10;
@@ -60,6 +61,12 @@ pub trait ChunkSink: Send {
     fn wants_copies(&self) -> bool {
         false
     }
+}
+
+/// Grants the memory that grows with a layer's content: its tree, chunk table and index, and the decoder's window.
+pub trait BuildMemory: std::fmt::Debug + Send + Sync {
+    /// May block. [`ErrorKind::OutOfMemory`] refuses the layer, and any other error only stops this build.
+    fn reserve(&self, bytes: u64) -> std::io::Result<()>;
 }
 
 #[derive(Debug, Clone)]
@@ -95,9 +102,17 @@ pub struct Limits {
     pub device_bytes: u64,
     /// Chunks in the index, which takes 40 bytes for each.
     pub chunks: u32,
+    pub memory: Option<Arc<dyn BuildMemory>>,
 }
 
 impl Limits {
+    fn reserve(&self, bytes: u64) -> Result<(), BuildError> {
+        let memory = self.memory.as_ref().filter(|_| bytes > 0);
+        let Some(Err(error)) = memory.map(|memory| memory.reserve(bytes)) else { return Ok(()) };
+        let is_refused = error.kind() == ErrorKind::OutOfMemory;
+        Err(if is_refused { BuildError::Memory(error) } else { BuildError::Read(error) })
+    }
+
     pub(crate) fn of_tree(&self) -> TreeLimits {
         TreeLimits { entries: self.entries, metadata_bytes: self.metadata_bytes }
     }
@@ -113,6 +128,7 @@ impl Default for Limits {
             ratio_from_bytes: 16 << 30,
             device_bytes: 8 << 40,
             chunks: 1_600_000,
+            memory: None,
         }
     }
 }
@@ -173,8 +189,10 @@ pub enum BuildError {
     Truncated { expected: u64, found: u64 },
     #[error("d7y does not support the layer: {0}")]
     Limit(Limit),
+    #[error("d7y does not support the layer: {0}")]
+    Memory(std::io::Error),
     #[error(
-        "d7y does not support the layer: it does not decompress, or needs a zstd window above 128 MiB; rebuild the image"
+        "d7y does not support the layer: it does not decompress, or needs a zstd window above 128 MiB or above that of its first frame; rebuild the image"
     )]
     Decompress(#[source] std::io::Error),
     #[error("d7y does not support the layer: its tar cannot be read at byte {offset}; rebuild the image")]
@@ -220,6 +238,7 @@ impl BuildError {
             Self::DigestMismatch { .. } | Self::Size { .. } | Self::Truncated { .. } => Fault::Reply,
             Self::DiffIdMismatch { .. } => Fault::Content,
             Self::Limit(_)
+            | Self::Memory(_)
             | Self::Decompress(_)
             | Self::Tar { .. }
             | Self::Layer(_)
@@ -292,9 +311,13 @@ impl Stop {
 }
 
 fn read_layer<R: Read>(tar: &mut TarReader<R>, mut device: Device<'_>) -> Result<(Tree, Places), Stop> {
-    let mut layer = LayerBuilder::new(device.options().limits.of_tree());
+    let limits = &device.options().limits;
+    let mut layer = LayerBuilder::new(limits.of_tree());
     let mut places = Places::new(device.options().checkpoint_every);
-    let apply = |entry, device_offset| layer.apply(entry, device_offset);
+    let apply = |entry, device_offset| {
+        layer.apply(entry, device_offset).map_err(Stop::Layer)?;
+        limits.reserve(layer.take_growth()).map_err(Stop::Build)
+    };
     read_entries(tar, &mut device, &mut places, apply)?;
     device.finish().map_err(Stop::Build)?;
     Ok((layer.finish(), places))
@@ -305,7 +328,7 @@ fn read_entries<R: Read>(
     tar: &mut TarReader<R>,
     device: &mut Device<'_>,
     places: &mut Places,
-    mut apply: impl FnMut(Entry, u64) -> Result<(), LayerError>,
+    mut apply: impl FnMut(Entry, u64) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     while let Some(entry) = tar.next_entry().map_err(Stop::Tar)? {
         let mut device_offset = 0;
@@ -318,7 +341,7 @@ fn read_entries<R: Read>(
             }
             copy_content(tar, device, places)?;
         }
-        apply(entry, device_offset).map_err(Stop::Layer)?;
+        apply(entry, device_offset)?;
     }
     Ok(())
 }
@@ -388,11 +411,7 @@ impl<R: Read> Plain<R> {
             Ok(read) => self.drain().map(|()| read).map_err(BuildError::Decompress),
         };
         let inlets = self.take_inlets();
-        match self.take_failure() {
-            Some(SourceFailure::Limit(what)) => return Err(BuildError::Limit(what)),
-            Some(SourceFailure::Read(error)) => return Err(BuildError::Read(error)),
-            None => {}
-        }
+        self.take_failure().map_or(Ok(()), Err)?;
         let (diff_id, blob) = self.digests();
         let Seen { bytes, digest, samples } = blob.map_err(BuildError::Read)?;
         if bytes > spec.size {

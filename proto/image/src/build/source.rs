@@ -11,18 +11,12 @@ use super::blocks::{self, Blocks, Hashing};
 use super::digest::Digester;
 use super::gzip::{Gzip, Inlet};
 use super::inflate::Parallel;
-use super::{BuildOptions, Limit, Limits, READ_BYTES};
+use super::{BuildError, BuildOptions, Limit, Limits, READ_BYTES};
 use crate::checkpoints::Inlets;
 use crate::samples::{Sampler, Samples};
 
 /// As many of a blob's bytes as tell how it is compressed.
 const MAGIC_BYTES: u64 = 8;
-
-/// Why the stream stopped, when it was not its content.
-pub(super) enum SourceFailure {
-    Read(io::Error),
-    Limit(Limit),
-}
 
 /// A blob that has been read to its end.
 pub(super) struct Seen {
@@ -45,7 +39,9 @@ pub(super) struct Plain<R> {
 struct Meter {
     bytes: u64,
     limits: Limits,
-    broken_limit: Option<Limit>,
+    /// Of a zstd decoder. The window takes memory only as it is written.
+    window_bytes: u64,
+    failure: Option<BuildError>,
 }
 
 enum Decoder<R> {
@@ -80,20 +76,20 @@ impl<R: Read> Plain<R> {
         let mut first = Vec::new();
         // What cannot be read fails again when it is read on, and is told then.
         let _ = (&mut blob).take(MAGIC_BYTES).read_to_end(&mut first);
-        let compression = compression_of(&first);
+        let (compression, window_log) = (compression_of(&first), window_log_of(&first));
         let blob = Cursor::new(first).chain(blob);
         let buffered = |blob| BufReader::with_capacity(READ_BYTES, blob);
-        let decoder = match compression {
+        let mut decoder = match compression {
             Compression::None => Decoder::None(blob),
             Compression::Gzip => Decoder::Gzip(Box::new(Gzip::new(buffered(blob), options.checkpoint_every))),
             Compression::Zstd => Decoder::Zstd(zstd::Decoder::with_buffer(buffered(blob))?),
         };
-        Ok(Self {
-            decoder,
-            sha: Digester::default(),
-            meter: Meter { bytes: 0, limits: options.limits.clone(), broken_limit: None },
-            inflated: None,
-        })
+        let mut meter = Meter { bytes: 0, limits: options.limits.clone(), window_bytes: 0, failure: None };
+        if let Decoder::Zstd(zstd) = &mut decoder {
+            zstd.window_log_max(window_log)?;
+            meter.window_bytes = 1 << window_log;
+        }
+        Ok(Self { decoder, sha: Digester::default(), meter, inflated: None })
     }
 
     /// Reads the stream from its beginning on this thread, while another one runs `parse`. The diff id is right only if `parse`
@@ -132,9 +128,8 @@ impl<R: Read> Plain<R> {
         Ok(())
     }
 
-    pub(super) fn take_failure(&mut self) -> Option<SourceFailure> {
-        let failure = self.decoder.blob().failure.take().map(SourceFailure::Read);
-        self.meter.broken_limit.take().map(SourceFailure::Limit).or(failure)
+    pub(super) fn take_failure(&mut self) -> Option<BuildError> {
+        self.meter.failure.take().or(self.decoder.blob().failure.take().map(BuildError::Read))
     }
 
     /// Where the blob can be read from other than its beginning.
@@ -172,17 +167,19 @@ impl<R: Read> Plain<R> {
 impl Meter {
     /// Returns `bytes` unless they break a limit. `blob_bytes` is how much of the blob has been read.
     fn count(&mut self, bytes: usize, blob_bytes: u64) -> io::Result<usize> {
+        let window_growth = self.window_bytes.saturating_sub(self.bytes).min(bytes as u64);
         self.bytes += bytes as u64;
         let Limits { uncompressed_bytes, expansion_ratio, ratio_from_bytes, .. } = self.limits;
-        let broken = if self.bytes > uncompressed_bytes {
-            Limit::Uncompressed(uncompressed_bytes)
+        let failure = if self.bytes > uncompressed_bytes {
+            BuildError::Limit(Limit::Uncompressed(uncompressed_bytes))
         } else if self.bytes > ratio_from_bytes && self.bytes / expansion_ratio > blob_bytes {
-            Limit::Expansion(expansion_ratio)
+            BuildError::Limit(Limit::Expansion(expansion_ratio))
+        } else if let Err(error) = self.limits.reserve(window_growth) {
+            error
         } else {
             return Ok(bytes);
         };
-        self.broken_limit = Some(broken);
-        Err(io::Error::other(broken.to_string()))
+        Err(io::Error::other(self.failure.insert(failure).to_string()))
     }
 }
 
@@ -214,6 +211,13 @@ pub(crate) fn compression_of(first: &[u8]) -> Compression {
         [0x50..=0x5f, 0x2a, 0x4d, 0x18, _, _, _, _, ..] => Compression::Zstd,
         _ => Compression::None,
     }
+}
+
+/// The largest window of a zstd blob's frames: that of the first (RFC 8878, 3.1.1.1.2), from the 8 MiB that every decoder supports
+/// to libzstd's limit of 128 MiB. A frame to skip and a single segment state no window.
+fn window_log_of(first: &[u8]) -> u32 {
+    let [0x28, _, _, _, flags, size, ..] = *first else { return 27 };
+    if flags & 0x20 == 0 { (10 + u32::from(size).div_ceil(8)).clamp(23, 27) } else { 27 }
 }
 
 impl<R: Read> Read for Blob<R> {
