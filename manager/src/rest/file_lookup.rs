@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{FileAccess, Hub, HubListing, Incoming, RepositoryName, Resolved, Sharing, file_url};
-use d7y_types::FileRef;
+use d7y_types::{FileRef, FileVersion};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Method, Response};
 use serde::Deserialize;
@@ -73,14 +73,13 @@ async fn of_repository(manager: &Manager, name: &str) -> Result<Vec<FileRef>> {
     let (name, mut urls) = (name.at(&sha), Vec::new());
     let mut listing = HubListing::new(&hub, &name, None).or_description(&name);
     while let Some(answer) = listing.next_page().await? {
-        for file in
-            listing.entries(&text_of(answer).await?).ok().context(NO_LIST)?.iter().filter(|it| it.is_file())
-        {
+        let page = listing.entries(&text_of(answer).await?).ok().context(NO_LIST)?;
+        for file in page.into_iter().filter(|it| it.is_file()) {
             ensure!(urls.len() < MAX_FILES, "the repository has more than {MAX_FILES} files");
-            urls.push(name.file_url(hub.root(), &sha, &file.path));
+            urls.push((name.file_url(hub.root(), &sha, &file.path), file));
         }
     }
-    let resolving: Vec<_> = urls.into_iter().map(|url| resolve(&hub, url)).collect();
+    let resolving: Vec<_> = urls.into_iter().map(|(url, listed)| resolve(&hub, url, listed)).collect();
     let files: Vec<_> = stream::iter(resolving).buffered(REQUESTS_AT_ONCE).try_collect().await?;
     Ok(files.into_iter().flatten().collect())
 }
@@ -95,10 +94,14 @@ async fn text_of(answer: Response<Incoming>) -> Result<axum::body::Bytes> {
 }
 
 /// None for an empty file, which needs no preheat.
-async fn resolve(hub: &Hub, url: Url) -> Result<Option<FileRef>> {
-    let title = hub.title(&url).unwrap_or_default();
-    match hub.resolve(url, None).await? {
-        Resolved::File(found) => Ok(Some(found.file)),
+async fn resolve(hub: &Hub, url: Url, listed: d7y_origin::HubEntry) -> Result<Option<FileRef>> {
+    let (title, digest) = (hub.title(&url).unwrap_or_default(), listed.digest());
+    match hub.resolve(url.clone(), None, digest).await? {
+        Resolved::File(found) => Ok(Some(FileRef { digest: found.file.digest.or(digest), ..found.file })),
+        other if listed.size > Some(0) && other.commit_to_list().is_some() => {
+            let file = FileRef::new(url.into(), FileVersion { bytes: listed.size, ..FileVersion::default() });
+            Ok(Some(FileRef { digest, title, tag: hub.endpoint().into(), ..file }))
+        }
         Resolved::Other(answer) => {
             let is_empty =
                 answer.headers().get(http::header::CONTENT_LENGTH).is_some_and(|bytes| bytes == "0");

@@ -19,7 +19,7 @@ use d7y_origin::{
     FileAccess, Hub, HubFile, LISTING_TIMEOUT, OriginError, Permission, RepositoryName, Resolved,
     is_same_for_both,
 };
-use d7y_types::FileRef;
+use d7y_types::{FileRef, Sha256Digest};
 use http::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, LINK, LOCATION,
 };
@@ -149,19 +149,22 @@ impl HubEndpoint {
     ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
         let (token, name) =
             (request.headers().get(AUTHORIZATION), RepositoryName::in_path(request.uri().path(), "resolve"));
-        let snapshot = match &name {
-            Some(name) => self.snapshots.of(name, token).await,
-            None => None,
-        };
-        let Some((name, snapshot)) = name.zip(snapshot) else {
-            return self.resolve(request.method(), url, token).await.map(Ok);
+        let Some(name) = name else { return self.resolve(request.method(), url, token, None).await.map(Ok) };
+        let snapshot = if let Some(snapshot) = self.snapshots.of(&name, token).await {
+            snapshot
+        } else {
+            let resolved = self.resolve(request.method(), url, token, None).await?;
+            let Some(commit) = resolved.commit_to_list() else { return Ok(Ok(resolved)) };
+            let found = self.snapshots.of(&name.at(&commit), token).await;
+            let Some(found) = found else { return Ok(Ok(resolved)) };
+            found
         };
         // Xet is offered only for a file whose storage has been tested.
         let listed = snapshot.file(&name.path);
         let is_by_xet = listed.as_ref().is_some_and(|listed| listed.bytes >= self.xet_from);
         if is_by_xet || snapshot.permission() == Permission::Confirmed {
             // A small file has the snapshot's name in any case, so that it is found in the cache during an outage.
-            match self.resolve(request.method(), url, token).await {
+            match self.resolve(request.method(), url, token, listed.as_ref().and_then(|it| it.digest)).await {
                 Ok(Resolved::File(found)) if found.file.digest.is_none() && listed.is_some() => {}
                 Ok(Resolved::Other(answer)) if self.hub.check_outage(&answer).is_err() => {}
                 Err(error) if error.is_outage() => {}
@@ -215,7 +218,8 @@ impl HubEndpoint {
         if !private.is_private || is_listed || self.gateway.services.engine.files.is_here(private.task()) {
             return None;
         }
-        let Ok(Resolved::File(public)) = self.resolve(&Method::GET, url, None).await else { return None };
+        let resolved = self.resolve(&Method::GET, url, None, private.digest).await;
+        let Ok(Resolved::File(public)) = resolved else { return None };
         let HubFile { file, access, .. } = *public;
         (file.url == private.url && is_same_for_both(&file.version, &private.version))
             .then_some((file, access))
@@ -226,15 +230,17 @@ impl HubEndpoint {
         method: &Method,
         url: &Url,
         token: Option<&HeaderValue>,
+        listed: Option<Sha256Digest>,
     ) -> Result<Resolved, OriginError> {
         let question = (url.clone(), token.map(|token| blake3::hash(token.as_bytes())));
         if method == Method::GET
             && let Some((when, file)) = self.resolved.lock().get(&question)
             && when.elapsed() < RESOLVED_STANDS
+            && (listed.is_none() || listed == file.file.digest)
         {
             return Ok(Resolved::File(file.clone()));
         }
-        let mut resolved = self.hub.resolve(url.clone(), token).await?;
+        let mut resolved = self.hub.resolve(url.clone(), token, listed).await?;
         if let Resolved::File(found) = &mut resolved
             && found.file.is_private
         {

@@ -2,12 +2,13 @@
 
 use crate::{Content, FileRef};
 
-/// The hex digits of a Git commit.
-const COMMIT_DIGITS: usize = 40;
+/// The hex digits of a commit, in Git's SHA-1 and SHA-256 formats.
+const COMMIT_DIGITS: [usize; 2] = [40, 64];
 
 /// True for a revision that is a whole commit id, and so never changes.
 pub fn is_commit(revision: &str) -> bool {
-    revision.len() == COMMIT_DIGITS && revision.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    COMMIT_DIGITS.contains(&revision.len())
+        && revision.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 impl FileRef {
@@ -35,6 +36,13 @@ impl Content {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn commits_have_either_of_gits_formats() {
+        let lengths: Vec<_> = (0..130).filter(|digits| is_commit(&"a".repeat(*digits))).collect();
+        assert_eq!(lengths, [40, 64]);
+        assert!(!is_commit(&"g".repeat(64)));
+    }
 
     #[test]
     fn only_the_hubs_own_url_at_a_commit_is_anonymous() {

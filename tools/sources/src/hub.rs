@@ -103,7 +103,8 @@ impl Repository {
                 snapshot.files().map(|it| (it.path.to_owned(), it.digest, Some(it.bytes))).collect()
             }
             None => {
-                self.tree(commit).await?.iter().map(|it| (it.path.clone(), it.digest(), it.size)).collect()
+                let files = self.tree(commit, self.path()).await?;
+                files.iter().map(|it| (it.path.clone(), it.digest(), it.size)).collect()
             }
         };
         let needs_signatures = snapshot.is_none_or(|snapshot| snapshot.permission() == Permission::Confirmed);
@@ -130,11 +131,30 @@ impl Repository {
         {
             return Ok(Found { version, digest: agreed([file.digest, digest])?, ..file });
         }
-        match self.hub.resolve(file.name.parse()?, self.authorization.as_ref()).await? {
-            Resolved::File(found) => Ok(Found { name: found.pin(&file.name).unwrap_or(file.name), ..file }),
-            Resolved::Other(answer) => {
-                self.check_file(&answer).map(|()| file).context(self.name.path.clone())
-            }
+        let (file, found) = Box::pin(self.resolve(file)).await.context(self.name.path.clone())?;
+        let pinned = found.and_then(|it| Some((it.pin(&file.name)?, it.file)));
+        let Some((name, found)) = pinned else { return Ok(file) };
+        let version = FileVersion { bytes: found.version.bytes, ..FileVersion::default() };
+        Ok(Found { name, version, digest: agreed([file.digest, found.digest])?, ..file })
+    }
+
+    /// Asks the hub for a file. A single file is completed from its commit's listing, if any, where the headers say too little.
+    async fn resolve(&self, mut file: Found) -> Result<(Found, Option<Box<d7y_origin::HubFile>>)> {
+        let (token, path) = (self.authorization.as_ref(), self.path());
+        let mut resolved = self.hub.resolve(file.name.parse()?, token, file.digest).await?;
+        if let Some(commit) = resolved.commit_to_list()
+            && file.version.bytes.is_none()
+            && self.name_in(&file.name).is_some_and(|name| name.path == path)
+            && let Ok(entries) = self.tree(&commit, path.rsplit_once('/').unwrap_or_default().0).await
+            && let Some(entry) = entries.iter().find(|entry| entry.path == path)
+        {
+            (file.name, file.version.bytes) = (self.file_url(&commit, path), entry.size);
+            file.digest = agreed([file.digest, entry.digest()])?;
+            resolved = self.hub.resolve(file.name.parse()?, token, file.digest).await?;
+        }
+        match resolved {
+            Resolved::File(found) => Ok((file, Some(found))),
+            Resolved::Other(answer) => self.check_file(&answer).map(|()| (file, None)),
         }
     }
 
@@ -152,18 +172,14 @@ impl Repository {
         if let Some((url, digest)) = signed {
             return Ok(Download { digest: Some(digest), ..Download::new(url, Vec::new()) });
         }
-        let (file, needs_token) = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
-            Resolved::File(found) => (found.file, found.access.has_headers()),
-            Resolved::Other(answer) => {
-                self.check_file(&answer)?;
-                (FileRef::new(url.to_owned(), FileVersion::default()), true)
-            }
-        };
+        let (found, resolved) = Box::pin(self.resolve(found.clone())).await?;
+        let needs_token = resolved.as_ref().is_none_or(|it| it.access.has_headers());
+        let file = resolved.map_or_else(|| FileRef::new(found.name, FileVersion::default()), |it| it.file);
         let headers = self.headers(needs_token);
         // The version saves the hub a second HEAD. A single file that is read with a token gets one, which may show it to be public.
         let has_version = file.digest.is_none() && (headers.is_empty() || found.version.bytes.is_some());
         let version = Some(file.version).filter(|version| has_version && version.is_named());
-        Ok(Download { url: file.url, headers, digest: file.digest, version })
+        Ok(Download { url: file.url, headers, digest: file.digest.or(found.digest), version })
     }
 
     fn headers(&self, with_token: bool) -> Vec<Header> {

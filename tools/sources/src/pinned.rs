@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use d7y_origin::{DATE_SETTLES_AFTER, FileIdentity, Origin, Sharing, Unshareable, entity_tag_of};
 use d7y_types::FileVersion;
 use d7y_volume::Reason;
@@ -52,7 +52,18 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
         }
         return Ok(Download { version: Some(found.version.clone()), ..download });
     }
-    let identity = source.identify(origin, &download).await?;
+    let is_denied = |it: &Error| matches!(it.downcast_ref(), Some(d7y_origin::OriginError::NoAccess { .. }));
+    let identity = match source.identify(origin, &download).await {
+        Err(error) if matches!(source, Source::Hub(_)) && download.url != found.name && is_denied(&error) => {
+            download = source.locate(found).await?;
+            source.identify(origin, &download).await.context("the hub's storage fails with a new URL too")?
+        }
+        identity => identity?,
+    };
+    // Without a digest or a validator, only the URL that names the commit fixes the content.
+    if !identity.version.is_named() && download.digest.is_none() && source.revision(found).is_some() {
+        download.url.clone_from(&found.name);
+    }
     if identity.sharing == Sharing::Cluster {
         download.headers.clear();
     }

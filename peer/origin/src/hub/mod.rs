@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use d7y_types::{FileRef, FileVersion, Sha256Digest, is_commit};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, RANGE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
 use url::Url;
 
@@ -83,12 +83,9 @@ impl Hub {
     /// # Errors
     /// As [`Self::new`].
     pub fn parse(endpoint: &str) -> Result<Url, OriginError> {
-        let is_plain =
-            |url: &Url| matches!(url.scheme(), "http" | "https") && !endpoint.contains(['@', '?', '#']);
-        Url::parse(endpoint)
-            .ok()
-            .filter(is_plain)
-            .ok_or_else(|| OriginError::Url("the hub's endpoint".into()))
+        let url = Url::parse(endpoint).ok().filter(|_| !endpoint.contains(['@', '?', '#']));
+        let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
+        url.ok_or_else(|| OriginError::Url("the hub's endpoint".into()))
     }
 
     pub fn root(&self) -> &Url {
@@ -145,24 +142,23 @@ impl Hub {
         headers: &HeaderMap,
         body: &Payload,
     ) -> Result<(Url, Response<Incoming>), OriginError> {
-        let send = async |Hop { url, .. }: &mut Hop, headers: HeaderMap, linked: &mut Vec<_>| {
+        let send = async |Hop { url, .. }: &mut Hop, headers: HeaderMap, linked: &mut HeaderMap| {
             let mut answer = self.send(&method, url.as_str(), &headers, body).await?;
-            // A hub may keep large files on its own host. Only its redirect then names the commit and the digest.
-            match link_of(answer.headers()) {
-                Some(link) => *linked = link,
-                None if answer.status().as_u16() < 400 => {
-                    for (name, value) in &*linked {
-                        answer.headers_mut().entry(name).or_insert_with(|| value.clone());
-                    }
+            // A redirect with `X-Linked-Etag` describes the file, and its target need not repeat that.
+            if answer.headers().contains_key("x-linked-etag") {
+                linked.clone_from(answer.headers());
+            } else if answer.status().as_u16() < 400 {
+                for name in ["x-repo-commit", "x-linked-etag", "x-linked-size"] {
+                    let Some(value) = linked.get(name) else { continue };
+                    answer.headers_mut().entry(name).or_insert_with(|| value.clone());
                 }
-                None => {}
             }
             Ok(match location(url, answer.headers()) {
                 Ok(next) if is_redirect(answer.status()) && self.path_of(&next).is_some() => Continue(next),
                 _ => Break((url.clone(), answer)),
             })
         };
-        Hop::first(url).follow(Policy::Hub, headers, &mut Vec::new(), send).await
+        Hop::first(url).follow(Policy::Hub, headers, &mut HeaderMap::new(), send).await
     }
 
     async fn send(
@@ -178,18 +174,15 @@ impl Hub {
                 pause.wait().await;
             }
             let answer = self.forwarder.ask_with(method.clone(), url, headers.clone(), body).await?;
-            if !self
-                .pause
-                .as_ref()
-                .is_some_and(|pause| pause.begin(answer.status(), answer.headers(), retries))
-            {
+            let pause = self.pause.as_ref();
+            if !pause.is_some_and(|pause| pause.begin(answer.status(), answer.headers(), retries)) {
                 return Ok(answer);
             }
             retries += 1;
         }
     }
 
-    /// Finds the file of a URL such as `…/ORG/NAME/resolve/REVISION/PATH`.
+    /// Finds the file of a URL such as `…/ORG/NAME/resolve/REVISION/PATH`. `listed` is its sha256, if the caller knows that.
     ///
     /// # Errors
     /// No answer came.
@@ -197,10 +190,11 @@ impl Hub {
         &self,
         url: Url,
         authorization: Option<&HeaderValue>,
+        listed: Option<Sha256Digest>,
     ) -> Result<Resolved, OriginError> {
         let title = self.title(&url).unwrap_or_default();
         let (url, answer) = self.ask(Method::HEAD, url, authorization).await?;
-        let Some(mut found) = file_of(url, &answer, authorization) else {
+        let Some(mut found) = file_of(url, &answer, authorization, listed) else {
             return Ok(Resolved::Other(answer));
         };
         (found.file.title, found.file.tag) = (title, self.endpoint().to_owned());
@@ -218,22 +212,16 @@ impl Hub {
 
     /// The place outside of the hub to which this answer leads.
     pub fn storage_of<B>(&self, asked: &Url, answer: &Response<B>) -> Option<Url> {
-        location(asked, answer.headers())
-            .ok()
-            .filter(|next| is_redirect(answer.status()) && self.path_of(next).is_none())
+        let next = location(asked, answer.headers()).ok()?;
+        (is_redirect(answer.status()) && self.path_of(&next).is_none()).then_some(next)
     }
 
     /// The file at such a place, if that says its length and its sha256, as ModelScope's storage does.
     pub async fn stored(&self, url: Url) -> Option<FileRef> {
-        let answer = self
-            .peek(url.as_str(), HeaderMap::new())
-            .await
-            .ok()
-            .filter(|answer| answer.status().is_success())?;
-        let (digest, bytes) = (
-            digest_of(answer.headers().get("x-linked-etag")?)?,
-            marks_of(answer.status(), answer.headers()).bytes?,
-        );
+        let answer = self.peek(url.as_str(), HeaderMap::new()).await.ok()?;
+        let digest = digest_of(answer.headers().get("x-linked-etag")?)?;
+        let bytes =
+            marks_of(answer.status(), answer.headers()).bytes.filter(|_| answer.status().is_success())?;
         let file = FileRef::new(url.into(), FileVersion { bytes: Some(bytes), ..FileVersion::default() });
         Some(FileRef { digest: Some(digest), tag: self.endpoint().to_owned(), ..file })
     }
@@ -252,12 +240,25 @@ impl Hub {
     }
 }
 
+impl Resolved {
+    /// The file's commit, if only its listing can show the file's length or whether its tag is a sha256.
+    pub fn commit_to_list(&self) -> Option<String> {
+        let commit = match self {
+            // The hub's cache has only files outside Git LFS.
+            Self::File(it) if it.file.digest.is_some() || it.file.url.contains("/api/resolve-cache/") => None,
+            Self::File(it) => digest_of(&it.entity_tag).and(Some(&it.commit)),
+            Self::Other(it) => it.headers().get("x-repo-commit").filter(|_| it.status().as_u16() < 400),
+        };
+        commit?.to_str().ok().filter(|commit| is_commit(commit)).map(str::to_owned)
+    }
+}
+
 impl HubFile {
     /// The URL or path by which it was found, with the commit in place of a branch.
     pub fn pin(&self, asked: &str) -> Option<String> {
         let (repository, rest) = asked.split_once("/resolve/")?;
         let commit =
-            self.commit.to_str().ok().filter(|commit| commit.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
+            self.commit.to_str().ok().filter(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
         Some(format!("{repository}/resolve/{commit}/{}", rest.split_once('/')?.1))
     }
 }
@@ -267,41 +268,34 @@ fn headers(authorization: Option<&HeaderValue>) -> HeaderMap {
 }
 
 fn digest_of(entity_tag: &HeaderValue) -> Option<Sha256Digest> {
-    format!("sha256:{}", entity_tag.to_str().ok()?.trim_matches('"')).parse().ok()
+    format!("sha256:{}", entity_tag.to_str().ok()?.trim_start_matches("W/").trim_matches('"')).parse().ok()
 }
 
-/// The headers with which a hub describes a file in Git LFS. `None` unless they include its sha256, against which the bytes are verified.
-fn link_of(said: &HeaderMap) -> Option<Vec<(HeaderName, HeaderValue)>> {
-    digest_of(said.get("x-linked-etag")?)?;
-    let names = ["x-repo-commit", "x-linked-etag", "x-linked-size"].map(HeaderName::from_static);
-    Some(names.into_iter().filter_map(|name| Some((name.clone(), said.get(name)?.clone()))).collect())
-}
-
-fn file_of(url: Url, answer: &Response<Incoming>, authorization: Option<&HeaderValue>) -> Option<HubFile> {
+fn file_of(
+    url: Url,
+    answer: &Response<Incoming>,
+    token: Option<&HeaderValue>,
+    listed: Option<Sha256Digest>,
+) -> Option<HubFile> {
     let said = answer.headers();
-    let commit = said.get("x-repo-commit")?.clone();
+    let (commit, xet_hash) = (said.get("x-repo-commit")?.clone(), said.get("x-xet-hash").cloned());
     let entity_tag = said.get("x-linked-etag").or_else(|| said.get(ETAG))?.clone();
-    // Of files in Git LFS and Xet it is their sha256, of others Git's SHA-1.
-    let digest = digest_of(&entity_tag);
-    let mut access = FileAccess::of_stranger();
-    let (url, version) = match answer.status() {
+    // A plain ETag may be a CDN's own hash. A linked one is the Git name of a file outside LFS, which is as long as the commit.
+    let is_lfs = |it: Sha256Digest| xet_hash.is_some() || commit.len() != it.to_hex().len();
+    let digest = digest_of(&entity_tag)
+        .filter(|it| Some(*it) == listed || (said.contains_key("x-linked-etag") && is_lfs(*it)));
+    let (mut access, mut version) = (FileAccess::of_stranger(), FileVersion::default());
+    let url = match answer.status() {
         StatusCode::OK => {
-            access.headers = headers(authorization);
-            // A hash of the content, also where a proxy has marked it as weak.
-            (url, marks_of(StatusCode::OK, said))
+            // Its ETag is a hash of the content, also where a proxy has marked it as weak.
+            (access.headers, version) = (headers(token), marks_of(StatusCode::OK, said));
+            url
         }
-        status if is_redirect(status) && digest.is_some() => {
-            let bytes = said.get("x-linked-size")?.to_str().ok()?.parse().ok();
-            (location(&url, said).ok()?, FileVersion { bytes, ..FileVersion::default() })
-        }
+        status if is_redirect(status) && digest.is_some() => location(&url, said).ok()?,
         _ => return None,
     };
+    version.bytes = version.bytes.or_else(|| said.get("x-linked-size")?.to_str().ok()?.parse().ok());
     version.bytes.filter(|bytes| *bytes > 0)?;
-    Some(HubFile {
-        file: FileRef { digest, is_private: access.has_headers(), ..FileRef::new(url.into(), version) },
-        access,
-        commit,
-        entity_tag,
-        xet_hash: said.get("x-xet-hash").cloned(),
-    })
+    let file = FileRef { digest, is_private: access.has_headers(), ..FileRef::new(url.into(), version) };
+    Some(HubFile { file, access, commit, entity_tag, xet_hash })
 }

@@ -56,6 +56,8 @@ pub struct HubEntry {
 #[derive(Debug, Deserialize)]
 struct LargeFile {
     oid: Option<String>,
+    /// The name of `oid` in a repository's description.
+    sha256: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -89,10 +91,8 @@ impl<'a> HubListing<'a> {
     pub async fn next_page(&mut self) -> Result<Option<Response<Incoming>>, OriginError> {
         let Some(url) = self.next.take() else { return Ok(None) };
         if !self.requested.insert(Sha256Digest::of_fields([url.to_string()])) {
-            return Err(OriginError::Protocol {
-                host: host_and_port(&url),
-                fault: ProtocolFault::RepeatedPage,
-            });
+            let host = host_and_port(&url);
+            return Err(OriginError::Protocol { host, fault: ProtocolFault::RepeatedPage });
         }
         let (url, answer) = self.hub.ask(Method::GET, url, self.authorization).await?;
         if let Some(description) = self.description.take().filter(|_| lacks_tree_api(&answer)) {
@@ -135,7 +135,8 @@ impl HubEntry {
 
     /// `None` for a file outside Git LFS, and where the hub hides the digest from a user without access.
     pub fn digest(&self) -> Option<Sha256Digest> {
-        format!("sha256:{}", self.lfs.as_ref()?.oid.as_ref()?).parse().ok()
+        let LargeFile { oid, sha256 } = self.lfs.as_ref()?;
+        format!("sha256:{}", oid.as_ref().or(sha256.as_ref())?).parse().ok()
     }
 }
 

@@ -256,7 +256,8 @@ impl Hub {
             let url = snapshot.name.file_url(self.root(), snapshot.commit(), largest.path);
             let status = hub.peek(url.as_str(), HeaderMap::new()).await.ok()?.status();
             (status == StatusCode::TOO_MANY_REQUESTS).then_some(())?;
-            matches!(hub.resolve(url, Some(token)).await.ok()?, Resolved::File(_)).then_some(())
+            matches!(hub.resolve(url, Some(token), largest.digest).await.ok()?, Resolved::File(_))
+                .then_some(())
         };
         match tokio::time::timeout(QUOTA_TEST_TIMEOUT, Box::pin(is_better)).await {
             Ok(Some(())) => Snapshot { permission: Permission::Confirmed, ..snapshot },
@@ -281,10 +282,10 @@ impl Hub {
             Ok(None) => true,
             Err(error) => !error.is_outage(),
         };
-        if may_be_public && is_file(hub.resolve(url.clone(), None).await) {
+        if may_be_public && is_file(hub.resolve(url.clone(), None, None).await) {
             return Some(Permission::Public);
         }
-        is_file(self.resolve(url.clone(), Some(token?)).await).then_some(Permission::Confirmed)
+        is_file(self.resolve(url.clone(), Some(token?), None).await).then_some(Permission::Confirmed)
     }
 
     async fn build_snapshot(
@@ -309,17 +310,16 @@ impl Hub {
             return Ok(None);
         }
         let files = entries.iter().filter(|entry| entry["type"] != "directory").map(file_of);
-        let largest =
-            files.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max_by_key(|it| it.bytes));
-        let Some(largest) = largest else { return Ok(None) };
+        let files = files.collect::<Option<Vec<_>>>().unwrap_or_default();
+        let Some(largest) = files.into_iter().max_by_key(|it| it.bytes) else { return Ok(None) };
         // A gated repository shows its listing and its README to everybody.
-        let is_readable =
-            match self.resolve(name.file_url(self.root(), &name.revision, largest.path), token).await? {
-                Resolved::File(found) => {
-                    (found.file.digest, found.file.version.bytes) == (largest.digest, Some(largest.bytes))
-                }
-                Resolved::Other(answer) => self.check_outage(&answer).map(|()| false)?,
-            };
+        let url = name.file_url(self.root(), &name.revision, largest.path);
+        let is_readable = match self.resolve(url, token, largest.digest).await? {
+            Resolved::File(it) => {
+                (it.file.digest, it.file.version.bytes) == (largest.digest, Some(largest.bytes))
+            }
+            Resolved::Other(answer) => self.check_outage(&answer).map(|()| false)?,
+        };
         Ok(is_readable.then_some((name, SnapshotDocument { description, entries })))
     }
 }
@@ -336,7 +336,7 @@ impl Origin {
         from: u64,
     ) -> Result<BodyStream, OriginError> {
         let hub = Hub::new(file.hub().unwrap_or_default(), self.forwarder_for(access)?)?;
-        let path = file.url.strip_prefix(hub.endpoint());
+        let (host, path) = (file.host().to_owned(), file.url.strip_prefix(hub.endpoint()));
         let name = path.and_then(|path| RepositoryName::in_path(path, "revision"));
         let name = name.ok_or_else(|| OriginError::Url("the listing of a repository".into()))?;
         let built =
@@ -345,12 +345,7 @@ impl Origin {
         let bytes = match bytes.filter(|bytes| bytes.len() <= MAX_BYTES) {
             Some(bytes) => Bytes::from(bytes),
             None if file.version.modified.starts_with(CURRENT) => Bytes::from_static(b"null"),
-            None => {
-                return Err(OriginError::NoFile {
-                    host: file.host().to_owned(),
-                    status: StatusCode::NOT_FOUND,
-                });
-            }
+            None => return Err(OriginError::NoFile { host, status: StatusCode::NOT_FOUND }),
         };
         let rest = bytes.slice((from as usize).min(bytes.len())..);
         Ok(stream::iter([Ok(rest)]).boxed())

@@ -10,11 +10,11 @@ use percent_encoding::{AsciiSet, percent_encode};
 use url::Url;
 
 use crate::config::RetryConfig;
-use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
+use crate::error::{Detail, OriginError, ProtocolFault, RedirectFault, Speaker, TreeFault};
 use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
 use crate::net::{
-    Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, Want, digits,
-    is_signed, retry_after,
+    Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, Transport, Want, digits, is_signed,
+    retry_after,
 };
 use crate::read::resume::Retry;
 use crate::web::identity::{FileHead, meant};
@@ -191,7 +191,7 @@ impl FileClient {
 
     /// True if this URL of the file, or of a redirect from it, is at storage.
     pub fn is_storage(&self, url: &Url) -> bool {
-        self.transport.is_storage(RequestUrls { asked: &self.url, url, is_blob: false })
+        self.transport.is_storage(&self.url, url)
     }
 
     /// Begins at the file's own URL, and replaces the kept target.
@@ -270,6 +270,10 @@ impl FileClient {
                 let Reply { host, headers, body, has_asked_for_range, .. } = reply;
                 let head =
                     FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &hop.url);
+                // A hub's clients decode such a body, so the bytes as they arrive are not the file.
+                if status.is_success() && head.is_encoded() && headers.contains_key("x-repo-commit") {
+                    return Err(OriginError::Protocol { host, fault: ProtocolFault::ContentEncoding });
+                }
                 let lacks_headers = self.withheld(hop.speaker).next().is_some();
                 let hop = Hop { previous: None, ..hop.clone() };
                 let reply =

@@ -7,7 +7,9 @@
 use std::time::{Duration, SystemTime};
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY};
+use http::header::{
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY,
+};
 use http::{HeaderMap, HeaderName, StatusCode};
 use url::Url;
 
@@ -132,14 +134,8 @@ pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
 
 impl FileHead {
     pub(crate) fn new(status: StatusCode, headers: HeaderMap, received: SystemTime) -> Self {
-        Self {
-            status: meant(status, &headers),
-            headers,
-            received,
-            redirected_to: None,
-            is_signed: false,
-            answered_by: None,
-        }
+        let status = meant(status, &headers);
+        Self { status, headers, received, redirected_to: None, is_signed: false, answered_by: None }
     }
 
     /// Notes that the request was for `asked`, and that `answered` sent this response.
@@ -152,12 +148,8 @@ impl FileHead {
             !pair.is_empty() && !signature.iter().any(|name| pair.split('=').next() == Some(name))
         };
         let resource = std::iter::once(answered.path()).chain(query.split('&').filter(selects));
-        Self {
-            redirected_to: (asked != answered).then(|| resource.collect::<Vec<_>>().join("?")),
-            is_signed,
-            answered_by: Some(answered.clone()),
-            ..self
-        }
+        let redirected_to = (asked != answered).then(|| resource.collect::<Vec<_>>().join("?"));
+        Self { redirected_to, is_signed, answered_by: Some(answered.clone()), ..self }
     }
 
     /// The URL after redirects.
@@ -171,8 +163,11 @@ impl FileHead {
     }
 
     pub(crate) fn is_html(&self) -> bool {
-        let kind = self.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("text/html"))
+        text(&self.headers, CONTENT_TYPE).to_ascii_lowercase().starts_with("text/html")
+    }
+
+    pub(crate) fn is_encoded(&self) -> bool {
+        !matches!(text(&self.headers, CONTENT_ENCODING), "" | "identity")
     }
 
     /// True when this response may contribute bytes to `wanted`. Not contradicting the version is not enough: a sign-in page does not.
@@ -181,7 +176,11 @@ impl FileHead {
         if !found.may_be(&FileVersion { entity_tag: tag.to_owned(), ..wanted.clone() }) {
             return false;
         }
-        let has_length = found.bytes.is_some();
+        // The reader counts the bytes of a response without a length. That comes too late for a range, so it must be no sign-in page.
+        let is_file = self.headers.contains_key("x-repo-commit")
+            || self.is_signed
+            || (self.has_object_tag() && !self.is_html());
+        let has_length = found.bytes.is_some() || (is_file && wanted.bytes.is_some() && !self.is_encoded());
         if !wanted.is_named() {
             return has_length || digest.is_some() || !is_resumable(wanted, digest);
         }
@@ -317,11 +316,8 @@ pub fn serves_ranges(status: StatusCode, headers: &HeaderMap) -> bool {
 
 /// Some origins send a part with 200, rclone's S3 server among them.
 pub(crate) fn meant(status: StatusCode, headers: &HeaderMap) -> StatusCode {
-    if status == StatusCode::OK && content_range(headers).is_some() {
-        StatusCode::PARTIAL_CONTENT
-    } else {
-        status
-    }
+    let is_part = status == StatusCode::OK && content_range(headers).is_some();
+    if is_part { StatusCode::PARTIAL_CONTENT } else { status }
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {

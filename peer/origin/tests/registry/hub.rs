@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use d7y_origin::{FileAccess, Hub, HubFile, RangeUse, Resolved};
-use d7y_types::{ByteRange, FileRef, Sha256Digest};
-use futures_util::StreamExt;
+use d7y_origin::{FileAccess, Hub, HubEntry, HubFile, RangeUse, Resolved};
+use d7y_types::{ByteRange, FileRef, FileVersion, Sha256Digest};
+use futures_util::{StreamExt, TryStreamExt};
 use http::{HeaderValue, Method};
 
 use crate::files::{BYTES, FILE, file, naming, version};
@@ -31,7 +31,7 @@ fn large(storage: &str) -> Reply {
 /// The file, or the status that is left to the client.
 async fn resolve(server: &Server, token: Option<&HeaderValue>) -> Result<HubFile, u16> {
     let hub = hub(&server.url("/"));
-    match hub.resolve(hub.url(PATH).unwrap(), token).await.unwrap() {
+    match hub.resolve(hub.url(PATH).unwrap(), token, None).await.unwrap() {
         Resolved::File(found) => Ok(*found),
         Resolved::Other(answer) => Err(answer.status().as_u16()),
     }
@@ -87,6 +87,112 @@ async fn a_large_file_on_the_hubs_own_host_keeps_the_commit_and_digest_of_its_re
     // Without a digest, nothing shows that the target is the file.
     let server = serving(|| Reply::redirect(302, "/login").with("x-repo-commit", COMMIT));
     assert_eq!(resolve(&server, None).await.err(), Some(200));
+}
+
+fn sha256_commit() -> String {
+    "c".repeat(64)
+}
+
+/// A file at the hub itself, whose ETag has the form of a sha256.
+fn tagged() -> Reply {
+    Reply::new(200, "{}").with("x-repo-commit", COMMIT).with("etag", format!("\"{}\"", DIGEST.to_hex()))
+}
+
+/// The hub's answer, and whether it shows the digest by itself and beside a listing that has it.
+#[tokio::test]
+async fn a_tag_is_a_sha256_only_where_the_hub_says_so() {
+    let table: [(&str, Script, [bool; 2]); 7] = [
+        ("linked", |_| large(SIGNED), [true, true]),
+        ("weak", |_| large(SIGNED).with("x-linked-etag", format!("W/\"{}\"", DIGEST.to_hex())), [true, true]),
+        ("plain", |_| tagged(), [false, true]),
+        ("a CDN's hash", |_| tagged().with("etag", "d".repeat(64)), [false, false]),
+        ("SHA-256, plain", |_| tagged().with("x-repo-commit", sha256_commit()), [false, true]),
+        ("SHA-256, linked", |_| large(SIGNED).with("x-repo-commit", sha256_commit()), [false, true]),
+        (
+            "SHA-256, Xet",
+            |_| large(SIGNED).with("x-repo-commit", sha256_commit()).with("x-xet-hash", "cd"),
+            [true, true],
+        ),
+    ];
+    for (what, script, expected) in table {
+        let server = Server::start(script);
+        let hub = hub(&server.url("/"));
+        for (listed, is_shown) in [None, Some(DIGEST)].into_iter().zip(expected) {
+            let resolved = hub.resolve(hub.url(PATH).unwrap(), None, listed).await.unwrap();
+            assert_eq!(resolved.commit_to_list().is_none(), is_shown, "{what}");
+            let digest = if let Resolved::File(found) = resolved { found.file.digest } else { None };
+            assert_eq!(digest, is_shown.then_some(DIGEST), "{what}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_small_file_is_described_by_its_redirect_and_needs_no_listing() {
+    for commit in [COMMIT.to_owned(), sha256_commit()] {
+        let server = Server::start(move |it| match it.target.as_str() {
+            PATH => Reply::redirect(307, "/api/resolve-cache/a")
+                .with("x-repo-commit", &commit)
+                .with("x-linked-etag", "a".repeat(commit.len()))
+                .with("x-linked-size", "2"),
+            _ => Reply::new(200, "{}").chunked(),
+        });
+        let found = resolve(&server, None).await.unwrap();
+        assert_eq!((found.file.digest, found.file.version.bytes), (None, Some(2)));
+        assert_eq!(Resolved::File(Box::new(found)).commit_to_list(), None);
+    }
+}
+
+#[test]
+fn only_the_lfs_part_of_an_entry_has_its_sha256() {
+    for (fields, expected) in [
+        (r#""oid": "HEX""#, None),
+        (r#""lfs": {"oid": "HEX"}"#, Some(DIGEST)),
+        (r#""lfs": {"sha256": "HEX"}"#, Some(DIGEST)),
+    ] {
+        let text = format!(r#"{{"path": "a", {fields}}}"#).replace("HEX", &DIGEST.to_hex());
+        assert_eq!(serde_json::from_str::<HubEntry>(&text).unwrap().digest(), expected, "{fields}");
+    }
+}
+
+/// All bytes in chunks, whatever range was requested.
+fn chunked(bytes: usize) -> Reply {
+    Reply::new(200, FILE.slice(..bytes)).chunked().with("x-repo-commit", COMMIT)
+}
+
+#[tokio::test]
+async fn a_listed_file_without_a_length_is_counted() {
+    let table: [(&str, Script, &str); 6] = [
+        ("right", |_| chunked(BYTES - 1), "ok"),
+        (
+            "weak",
+            |_| chunked(BYTES - 1).without("x-repo-commit").with("etag", format!("W/\"{COMMIT}\"")),
+            "ok",
+        ),
+        ("short", |_| chunked(BYTES - 2), "truncated"),
+        ("long", |_| chunked(BYTES), "too-long"),
+        ("a sign-in page", |_| chunked(BYTES - 1).without("x-repo-commit"), "changed"),
+        ("compressed", |_| chunked(BYTES - 1).with("content-encoding", "gzip"), "protocol ContentEncoding"),
+    ];
+    for (what, script, expected) in table {
+        let server = Server::start(script);
+        let listed = FileVersion { bytes: Some(BYTES as u64 - 1), ..FileVersion::default() };
+        let file = FileRef::new(server.url(PATH), listed);
+        let stream = origin().download_file(&file, &FileAccess::default(), 0, RangeUse::default()).unwrap();
+        let read = stream.try_collect::<Vec<_>>().await;
+        let read = read.map(|parts| assert!(parts.concat() == FILE[..BYTES - 1], "{what}"));
+        assert_eq!(kind(&read), expected, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_signed_url_that_storage_refuses_is_replaced() {
+    let storage = Server::start(|it| if it.target.ends_with("=0") { Reply::status(403) } else { file(it) });
+    let signed = storage.url("/ab?signature=");
+    let hub = Server::start(move |it| large(&format!("{signed}{}", it.number)));
+    let file =
+        FileRef::new(hub.url(PATH), FileVersion { bytes: Some(BYTES as u64), ..FileVersion::default() });
+    let read = origin().read_file_range(&file, &FileAccess::default(), ByteRange::new(5, 10)).await;
+    assert_eq!(read.unwrap(), FILE[5..15]);
 }
 
 #[tokio::test]
@@ -226,7 +332,7 @@ async fn ranges_of_a_file_with_only_a_digest_share_a_url_that_is_bound_to_no_ran
     let hub = Server::start(move |it| {
         Reply::redirect(302, &format!("{signed}{}", it.header("range").unwrap_or("any")))
     });
-    let version = d7y_types::FileVersion { bytes: Some(BYTES as u64), ..Default::default() };
+    let version = FileVersion { bytes: Some(BYTES as u64), ..Default::default() };
     let (unnamed, access) = (FileRef::new(hub.url("/a"), version), FileAccess::default());
     assert!(!origin().file_parts(&unnamed, &access).unwrap().has_one_content());
     let parts = origin().file_parts(&FileRef { digest: Some(DIGEST), ..unnamed }, &access).unwrap();

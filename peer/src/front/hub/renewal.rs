@@ -13,7 +13,8 @@ pub fn of(hub: &Hub, url: &Url, token: Option<&HeaderValue>, file: &FileRef) -> 
     Some(Box::new(move || {
         let (hub, url, token) = asked.clone();
         let resolve = async move {
-            let Resolved::File(found) = hub.resolve(url, token.as_ref()).await.ok()? else { return None };
+            let resolved = hub.resolve(url, token.as_ref(), Some(digest)).await.ok()?;
+            let Resolved::File(found) = resolved else { return None };
             (found.file.digest == Some(digest)).then_some(found.file.url)
         };
         resolve.boxed()

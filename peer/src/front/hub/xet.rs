@@ -115,7 +115,8 @@ impl HubEndpoint {
         Some(match snapshot.filter(|snapshot| snapshot.permission() != Permission::Confirmed) {
             Some(snapshot) => Ok(Resolved::File(Box::new(snapshot.locate(&snapshot.file(path)?, token)?))),
             None => {
-                self.resolve(&Method::GET, &name.file_url(self.hub.root(), &name.revision, path), token).await
+                self.resolve(&Method::GET, &name.file_url(self.hub.root(), &name.revision, path), token, None)
+                    .await
             }
         })
     }
@@ -179,7 +180,7 @@ impl HubEndpoint {
         };
         let resolved = match &repository {
             Some(name) => Box::pin(self.resolve_hash(name, hash, token)).await.ok_or(UNKNOWN)?,
-            None => self.resolve(&Method::GET, &url, token).await,
+            None => self.resolve(&Method::GET, &url, token, None).await,
         };
         let found = match resolved {
             Ok(Resolved::File(found)) if is_offered(&found) => found,

@@ -43,9 +43,9 @@ impl Repository {
         Ok(sha)
     }
 
-    /// All files of the commit below the named directory.
-    pub(super) async fn tree(&self, commit: &str) -> Result<Vec<HubEntry>> {
-        let name = RepositoryName { revision: commit.to_owned(), ..self.name.clone() };
+    /// All files of the commit below a directory.
+    pub(super) async fn tree(&self, commit: &str, directory: &str) -> Result<Vec<HubEntry>> {
+        let name = RepositoryName { path: directory.to_owned(), ..self.name.at(commit) };
         let mut listing =
             HubListing::new(&self.hub, &name, self.authorization.as_ref()).or_description(&name);
         let (mut files, mut pages, mut path_bytes) = (Vec::new(), 0, 0);

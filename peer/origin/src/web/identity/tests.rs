@@ -123,6 +123,12 @@ fn later_responses_have_to_confirm_the_version() {
         ("OLD|NINE|TO /v1", "OLD|NINE", [false, true]),
         ("NINE", "NINE", [true, true]),
         ("NINE", "", [false, true]),
+        ("NINE", "x-repo-commit: 0a", [true, true]),
+        ("NINE", "HASH", [true, true]),
+        ("NINE", "TO /f?Expires=1&Signature=a", [true, true]),
+        ("NINE", "HASH|content-type: text/html", [false, true]),
+        ("NINE", "HASH|content-encoding: gzip", [false, true]),
+        ("STRONG|NINE", "WEAK|x-repo-commit: 0a", [true, true]),
     ] {
         let confirms = |digest| head(later).confirms(&head(first).version(), digest);
         assert_eq!([None, Some(Sha256Digest([1; 32]))].map(confirms), expected, "{first}, then {later}");
