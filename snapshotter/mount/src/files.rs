@@ -31,7 +31,7 @@ use bytes::Bytes;
 use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
-use d7y_peer_client::{ClientError, LinkState, LocalClient};
+use d7y_peer_client::{ClientError, LocalClient};
 use d7y_peer_core::{Detour, Detours, Stall};
 use d7y_proto::local::{GetFile, ReadFile, Reason};
 use d7y_types::ByteRange;
@@ -44,6 +44,7 @@ use tokio::time::{sleep, timeout};
 use self::ahead::ReadAhead;
 use self::opens::Reads;
 use self::order::Order;
+use self::peer::{Late, Liveness};
 use self::rationing::Rationing;
 use self::requested::Requested;
 use self::volume::{Arrival, Volume};
@@ -88,8 +89,7 @@ pub struct Files {
     peer: LocalClient,
     patience: Duration,
     all_quota_waits: Duration,
-    /// The connection on which the peer has not answered, and when.
-    mute: Mutex<Option<(LinkState, Instant)>>,
+    liveness: Liveness,
     opens: Opens,
     ahead: Mutex<ReadAhead>,
     rationing: Mutex<Rationing>,
@@ -221,16 +221,17 @@ impl Files {
             let admitted = Admitted::new(&source, &origin, &all[number].found, download)?;
             *all[number].located.get_mut() = Some((policy.planned, admitted));
         }
+        let peer = LocalClient::new(&config.local.socket);
         Ok(Arc::new(Self {
             all,
             source,
             policy,
             origin,
-            peer: LocalClient::new(&config.local.socket),
+            liveness: Liveness::new(peer.clone(), config.local.socket.exists()),
+            peer,
             patience: d7y_peer_core::Policy { patience: config.fetch.origin_fallback_after.get() }
                 .patience_of_programs(),
             all_quota_waits: config.origin.retry.all_quota_waits(),
-            mute: Mutex::new((!config.local.socket.exists()).then(|| (LinkState::Down, Instant::now()))),
             own_copies: Semaphore::new(OWN_COPIES_AT_ONCE),
             own_room: Semaphore::new(OWN_COPIES_BYTES),
             opens,
@@ -335,7 +336,7 @@ impl Files {
             let (progress, whole) = self.peer.get_file(wanted, self.patience, self.patience).await.ok()?;
             whole.filter(|_| Some(progress.bytes_total) == file.found.version.bytes)
         };
-        if self.is_mute() { None } else { timeout(self.patience, asking).await.ok()? }
+        if self.liveness.is_mute() { None } else { timeout(self.patience, asking).await.ok()? }
     }
 
     /// A file whose pages the kernel is to forget, because it does not match its digest or will be passed through.
@@ -443,7 +444,7 @@ impl Files {
         loop {
             sleep(RETRY_EVERY).await;
             match self.of_peer(ReadFile { waits_far_ahead: true, ..ask.clone() }).await {
-                Err(error) if error.is::<NotYet>() => {}
+                Err(error) if error.is::<NotYet>() || error.is::<Late>() => {}
                 got => return got.ok(),
             }
         }
@@ -476,7 +477,7 @@ fn missed(error: &anyhow::Error) -> (Stall, String) {
             message,
         }) => (Stall::Silent, message.clone()),
         Some(ClientError::Refused { message, .. }) => (Stall::Refused, message.clone()),
-        _ if error.is::<NotYet>() => (Stall::AtWork, error.to_string()),
+        _ if error.is::<NotYet>() || error.is::<Late>() => (Stall::AtWork, error.to_string()),
         _ => (Stall::Silent, error.to_string()),
     }
 }

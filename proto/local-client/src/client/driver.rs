@@ -28,6 +28,7 @@ pub enum LinkState {
 
 pub struct Shared {
     next_id: AtomicU64,
+    pub answers: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
     to_send: mpsc::Sender<u64>,
 }
@@ -74,7 +75,8 @@ impl Driver {
     pub fn new(socket: &Path, max_calls: usize) -> (Self, Arc<Shared>, watch::Receiver<LinkState>) {
         let ((to_send, outgoing), (link, state)) =
             (mpsc::channel(max_calls), watch::channel(LinkState::Down));
-        let shared = Arc::new(Shared { next_id: AtomicU64::new(1), waiting: Mutex::default(), to_send });
+        let (next_id, answers) = (AtomicU64::new(1), AtomicU64::new(0));
+        let shared = Arc::new(Shared { next_id, answers, waiting: Mutex::default(), to_send });
         (
             Self { socket: socket.to_owned(), shared: shared.clone(), outgoing, link, generation: 0 },
             shared,
@@ -160,6 +162,7 @@ impl Shared {
 
     /// Answers to calls that gave up are dropped, descriptor included.
     fn answer(&self, frame: Frame) {
+        self.answers.fetch_add(1, Ordering::Relaxed);
         let mut waiting = self.waiting.lock();
         if let Some(call) = waiting.remove(&frame.id) {
             let _ = call.reply.send(frame);

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d7y_proto::local::{self, Request, Response, request, response};
@@ -105,6 +106,11 @@ impl LocalClient {
         let answer =
             self.exchange(get_request(file.clone(), wait), None, deadline.max(wait + ANSWER_GRACE)).await?;
         progress_of(&file, answer)
+    }
+
+    /// Counts the peer's answers, including progress reports and answers that came after their deadline.
+    pub fn answers(&self) -> u64 {
+        self.0.shared.answers.load(Ordering::Relaxed)
     }
 
     /// For a caller that follows a download to its end.

@@ -14,7 +14,7 @@ use d7y_types::ByteRange;
 use ring::digest::SHA256;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State, node_of};
+use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Late, Mounted, Mute, State, node_of};
 use crate::failure::Shared;
 
 /// A whole file's descriptor is held this long after its last open. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
@@ -125,6 +125,7 @@ impl Files {
 
     async fn bring(&self, number: usize) -> Result<File> {
         let (file, mut bytes_done, mut reports) = (&self.all[number], 0, self.peer.file_reports());
+        let mut late_since: Option<Instant> = None;
         loop {
             if !self.order.borrow().is_due(number) {
                 // The peer ends a download for which no client waits, and keeps its pieces.
@@ -138,10 +139,10 @@ impl Files {
                 priority: priority.into(),
                 ..self.source.wanted(&file.found, &download, &self.policy.choice)
             };
-            if self.is_mute() {
+            if self.liveness.is_mute() {
                 return Err(Mute.into());
             }
-            let before = *self.peer.link().borrow();
+            let before = self.liveness.contact();
             let within = if file.is_small() { self.patience } else { ANSWER_TIMEOUT };
             let report = tokio::select! {
                 report = reports.next(wanted, REPORT_EVERY, within) => report,
@@ -150,6 +151,7 @@ impl Files {
             report.iter().for_each(|(progress, _)| file.note_progress(progress));
             match report {
                 Ok((progress, None)) => {
+                    late_since = None;
                     if progress.bytes_done > bytes_done {
                         bytes_done = progress.bytes_done;
                         url.note_progress();
@@ -171,8 +173,11 @@ impl Files {
                         file.state.send_modify(|state| state.is_doubted = true);
                         self.unwanted_pages.0.send(number).await?;
                     }
-                    self.note_silence(&error, before);
-                    return Err(error.into());
+                    let error = self.liveness.note_failure(error, before);
+                    let late_for = late_since.get_or_insert_with(Instant::now).elapsed();
+                    if !error.is::<Late>() || late_for >= MOUNTED_READ_DEADLINE {
+                        return Err(error);
+                    }
                 }
             }
         }

@@ -11,7 +11,7 @@ use d7y_proto::local::{ReadFile, Reason};
 use d7y_types::ByteRange;
 use tokio::time::sleep;
 
-use super::{Files, Mounted, NotYet, RETRY_EVERY};
+use super::{Files, Late, Mounted, NotYet, RETRY_EVERY};
 
 impl Files {
     /// Fails if the file does not match its digest. If the peer cannot tell, the read is answered unverified, as curl would.
@@ -37,6 +37,7 @@ impl Files {
                 }
                 Some(ClientError::Refused { reason: Reason::Deadline, .. }) => sleep(RETRY_EVERY).await,
                 _ if error.is::<NotYet>() => heard = Instant::now(),
+                _ if error.is::<Late>() && heard.elapsed() < MOUNTED_READ_DEADLINE => {}
                 _ => {
                     self.say(file, &file.said[0], &format!("is not checked against its digest: {error:#}"));
                     break;
