@@ -144,7 +144,8 @@ pub fn main(version: &'static str) -> ExitCode {
         command()
     };
     let known = known.version(version).mut_subcommand("get", |get| get.version(version));
-    let matches = known.get_matches_from(&words);
+    let with_tip: fn(clap::Error) -> _ = if is_quick { get::with_tip } else { std::convert::identity };
+    let matches = known.try_get_matches_from(&words).unwrap_or_else(|error| with_tip(error).exit());
     let done = kubernetes::host::forward(&words).and_then(|()| match resource::Call::meant(&matches) {
         Some((call, matches)) => block_on(call.run(matches)),
         None => run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command),

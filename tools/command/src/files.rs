@@ -11,6 +11,7 @@ use d7y_sources::args::{self, HubAccess, Purpose, digest, glob};
 use d7y_types::Sha256Digest;
 use globset::Glob;
 
+use crate::hf_login::{self, Login, is_on, variable};
 use crate::node_peer::NodePeer;
 
 #[derive(clap::Args, Debug, Clone)]
@@ -141,17 +142,21 @@ pub struct Storage {
 impl Choice {
     pub fn resolve(&self, config: &Config) -> args::Choice {
         let Self { hubs, hdfs, storage, .. } = self.clone();
-        let access = |endpoint, token: Option<String>, revision| HubAccess {
-            endpoint,
-            token: token.filter(|_| !hubs.is_anonymous),
-            revision,
+        let access = |endpoint, login: Login, revision| {
+            let (token, token_advice) = match login {
+                _ if hubs.is_anonymous => (None, "none was given, because a manifest names this hub".into()),
+                Ok((token, source)) => (Some(token), format!("the token came from {source}")),
+                Err(why) => (None, format!("none was given: {why}")),
+            };
+            HubAccess { endpoint, token, token_advice, revision }
         };
         // The token belongs to the hub in this variable, unless that is a peer's endpoint.
         let modelscope = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
         // A preheat must name the files as the nodes will, and they do not have this environment.
         let of_environment = variable("HF_ENDPOINT").filter(|_| self.purpose == Purpose::Download);
         let hub = hub_behind(hubs.hf_base_url.or(of_environment), config);
-        let hf_token = token(self.hf_token.as_deref(), hub.trim_end_matches('/'), config);
+        let mut hf_warnings = hf_login::ignored_variables();
+        let login = token(self.hf_token.as_deref(), hub.trim_end_matches('/'), config, &mut hf_warnings);
         args::Choice {
             digest: self.digest,
             checksums: self.checksums.clone(),
@@ -163,13 +168,14 @@ impl Choice {
             exclude: split(&self.exclude),
             purpose: self.purpose,
             pinned: self.pinned.clone(),
-            hugging_face: access(hub, hf_token, self.hf_revision.clone()),
+            hugging_face: access(hub, login, self.hf_revision.clone()),
+            hf_warnings,
             modelscope: access(
                 hubs.ms_base_url.or(modelscope).unwrap_or_else(|| config.hub.modelscope_endpoint.clone()),
-                hubs.ms_token.or_else(|| variable("MODELSCOPE_API_TOKEN")),
+                named(hubs.ms_token.or_else(|| variable("MODELSCOPE_API_TOKEN")), "--ms-token"),
                 hubs.ms_revision,
             ),
-            opencsg: access(hubs.csg_base_url, hubs.csg_token, hubs.csg_revision),
+            opencsg: access(hubs.csg_base_url, named(hubs.csg_token, "--csg-token"), hubs.csg_revision),
             hdfs_user: hdfs.hdfs_user,
             hdfs_token: hdfs.hdfs_delegation_token,
             storage: args::Storage {
@@ -215,40 +221,31 @@ fn hub_behind(named: Option<String>, config: &Config) -> String {
     named.filter(|url| is_own(url) != Some(true)).unwrap_or_else(|| config.hub.endpoint.clone())
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
-}
-
 /// The token that `hf download` would send, if it is for `hub`. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
-fn token(given: Option<&str>, hub: &str, config: &Config) -> Option<String> {
+fn token(given: Option<&str>, hub: &str, config: &Config, warnings: &mut Vec<String>) -> Login {
     let is_usual_hub = hub_behind(variable("HF_ENDPOINT"), config).trim_end_matches('/') == hub;
-    // The token of the environment belongs to the hub of the environment.
-    let is_other_hub = !is_usual_hub && variable("HF_ENDPOINT").is_some();
     let given = given.filter(|token| !token.trim().is_empty()).map(str::to_owned);
     let is_typed = std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--hf-token"));
-    let is_flag = given.is_some() && (is_typed || given != variable("HF_TOKEN"));
-    let is_disabled = variable("HF_HUB_DISABLE_IMPLICIT_TOKEN")
-        .is_some_and(|value| ["1", "on", "yes", "true"].contains(&value.to_ascii_lowercase().as_str()));
-    if (is_disabled || is_other_hub) && !is_flag {
-        return None;
+    if given.is_some() && (is_typed || given != variable("HF_TOKEN")) {
+        return named(given, "--hf-token");
     }
-    // A saved token is from an earlier login, so a hub that only `--hf-base-url` names does not get it, except Hugging Face.
-    let saved = || (is_usual_hub || hub == Config::default().hub.endpoint).then(kept_token)?;
-    given.or_else(|| variable("HUGGING_FACE_HUB_TOKEN")).or_else(saved)
+    let name = if given.is_some() { "HF_TOKEN" } else { "HUGGING_FACE_HUB_TOKEN" };
+    let profile = variable("HF_PROFILE");
+    if is_on("HF_HUB_DISABLE_IMPLICIT_TOKEN") {
+        Err("HF_HUB_DISABLE_IMPLICIT_TOKEN is set; use --hf-token".into())
+    } else if !is_usual_hub && variable("HF_ENDPOINT").is_some() {
+        Err("the environment's token is only for HF_ENDPOINT; use --hf-token".into())
+    } else if profile.is_none() && variable(name).is_some() {
+        named(variable(name), name)
+    } else if is_usual_hub || hub == Config::default().hub.endpoint {
+        hf_login::saved(profile.as_deref(), warnings)
+    } else {
+        Err("a saved login does not go to a hub that only --hf-base-url names; use --hf-token".into())
+    }
 }
 
-/// As `hf auth login` leaves it.
-fn kept_token() -> Option<String> {
-    let places = [
-        ("HF_TOKEN_PATH", ""),
-        ("HF_HOME", "/token"),
-        ("XDG_CACHE_HOME", "/huggingface/token"),
-        ("HOME", "/.cache/huggingface/token"),
-    ];
-    let path = places.iter().find_map(|(variable, rest)| Some(std::env::var(variable).ok()? + rest))?;
-    let path = match path.strip_prefix("~/") {
-        Some(rest) => format!("{}/{rest}", std::env::var("HOME").ok()?),
-        None => path,
-    };
-    std::fs::read_to_string(path).ok()
+/// The token of the flag or variable `name`.
+fn named(token: Option<String>, name: &str) -> Login {
+    let source = format!("{name}; replace it if it has expired or lacks access");
+    token.map(|token| (token, source)).ok_or_else(|| format!("use {name}"))
 }

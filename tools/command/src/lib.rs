@@ -6,6 +6,7 @@ pub mod printing;
 
 pub mod exit;
 pub mod files;
+mod hf_login;
 pub mod http;
 pub mod node_peer;
 pub mod output;

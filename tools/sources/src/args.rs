@@ -29,6 +29,8 @@ pub struct Choice {
     /// The commit or digest that takes the place of the URL's revision or tag.
     pub pinned: Option<String>,
     pub hugging_face: HubAccess,
+    /// About settings of `hf` that are not followed. They are shown when an `hf://` URL is opened.
+    pub hf_warnings: Vec<String>,
     pub modelscope: HubAccess,
     pub opencsg: HubAccess,
     pub hdfs_user: Option<String>,
@@ -52,6 +54,8 @@ pub enum Purpose {
 pub struct HubAccess {
     pub endpoint: String,
     pub token: Option<String>,
+    /// For an error: where the token came from and how to renew it, or why there is none.
+    pub token_advice: String,
     /// For a URL that names none.
     pub revision: String,
 }

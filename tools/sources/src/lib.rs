@@ -38,7 +38,9 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::image::{ImageName, Version};
-use d7y_origin::{FileAccess, FileIdentity, Origin, OriginConfig, OriginError, TreeProtocol, file_url};
+use d7y_origin::{
+    FileAccess, FileIdentity, Origin, OriginConfig, OriginError, RepositoryName, TreeProtocol, file_url,
+};
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
 use d7y_volume::Reason;
@@ -80,7 +82,11 @@ impl Source {
                 headers.splice(..0, login.map(|value| Header { name: "Authorization".into(), value }));
                 Self::Web(Download::new(url, headers))
             }
-            "hf" => Self::Hub(Box::new(Repository::new(name, &args.hugging_face, args, forwarder()?)?)),
+            "hf" => {
+                ensure!(!name.starts_with("buckets/"), "buckets are not supported; use `hf buckets sync`");
+                args.hf_warnings.iter().for_each(|warning| notice!("d7y: {warning}"));
+                Self::Hub(Box::new(Repository::new(name, &args.hugging_face, args, forwarder()?)?))
+            }
             "opencsg" => Self::Hub(Box::new(Repository::new(name, &args.opencsg, args, forwarder()?)?)),
             "ms" | "modelscope" => Self::ModelScope(Box::new(Model::new(name, args, forwarder()?)?)),
             "oci" => {
@@ -156,6 +162,12 @@ impl Source {
     pub fn directory_name(&self, url: &str) -> Option<OsString> {
         if let Self::Bucket(bucket) = self {
             return bucket.last_name().ok().map(OsString::from);
+        }
+        if matches!(self, Self::Hub(_) | Self::ModelScope(_))
+            && let Some(name) = RepositoryName::parse(url.split_once("://")?.1, "main")
+            && name.path.is_empty()
+        {
+            return Some(file_name(&name.repository));
         }
         let name = name_of(url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/'));
         name.ok().map(|name| file_name(&name))

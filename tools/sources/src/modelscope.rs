@@ -53,7 +53,7 @@ struct Entry {
 impl Model {
     /// `name` is what follows `ms://`.
     pub fn new(name: &str, choice: &Choice, forwarder: Arc<Forwarder>) -> Result<Self> {
-        let HubAccess { endpoint, token, revision } = &choice.modelscope;
+        let HubAccess { endpoint, token, revision, .. } = &choice.modelscope;
         let name = Name::parse(name, revision)
             .filter(|name| name.kind == "models")
             .context("expected a model as ms://ORG/NAME[@REVISION][/PATH]")?;

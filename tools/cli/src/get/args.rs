@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{FromArgMatches, ValueEnum};
 use d7y_chassis::config::ByteSize;
 use d7y_command::files::Choice;
@@ -81,6 +82,16 @@ pub enum Priority {
     Normal = local::Priority::Normal as isize,
     #[value(aliases = ["1", "2", "3"])]
     Low = local::Priority::Low as isize,
+}
+
+/// Adds a tip to the error for a word after the URL, where `hf download` takes file names.
+pub fn with_tip(mut error: clap::Error) -> clap::Error {
+    let word = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') {
+        let tip = format!("give one URL; to select files of a model or a directory, use --include '{word}'");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 impl Args {

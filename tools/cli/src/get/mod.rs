@@ -22,7 +22,7 @@ mod stall;
 mod transfer;
 mod unpack;
 
-pub use args::Args;
+pub use args::{Args, with_tip};
 pub use checksum::digest_to_end;
 pub use progress::print;
 

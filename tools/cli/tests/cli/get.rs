@@ -1,5 +1,6 @@
 //! `d7y get` beside a peer, and without one.
 
+mod hugging_face;
 mod outputs;
 mod slow_disk;
 mod without_peer;
