@@ -31,22 +31,26 @@ push_image() {
     ENTRYPOINT=$2 cluster push "$1" "images/$1"
 }
 
-# Serves a public model of three tensors, and gives the hosts the Python packages that load it.
+# Serves a small model with the real one's file names and number of tensors, and gives the hosts the Python packages that load it.
 start_hub() {
-    local weights=www/signed/weights bytes digest
-    mkdir -p www/{signed,small} share/python
+    local weights=www/signed/weights bytes digest file entries=''
+    mkdir -p www/{signed,small/1_Pooling} share/python
     cp -a "$TOOLS"/python/lib/python3*/site-packages/{numpy,safetensors}* share/python/
     "$TOOLS/python/bin/python" - "$weights" <<'END'
 import sys, numpy, safetensors.numpy
-safetensors.numpy.save_file({name: numpy.random.default_rng().random(1 << 20, "float32") for name in "abc"}, sys.argv[1])
+safetensors.numpy.save_file({str(name): numpy.random.default_rng().random(1 << 15, "float32") for name in range(104)}, sys.argv[1])
 END
     bytes=$(stat -c %s "$weights")
     digest=$(sha256sum "$weights" | cut -c-64)
-    echo '{}' >www/small/config.json
-    echo '{"sha": "0123abc", "siblings": []}' >www/info.json
-    echo '[{"path": "config.json", "size": 3}]' >www/tree.json
+    for file in README.md vocab.txt {1_Pooling/config,config,config_sentence_transformers,modules}.json \
+        {sentence_bert_config,special_tokens_map,tokenizer,tokenizer_config}.json; do
+        echo '{}' >"www/small/$file"
+        entries+=",{\"path\": \"$file\", \"size\": 3}"
+    done
+    echo '{"sha": "0123abcd", "siblings": []}' >www/info.json
+    echo "[${entries#,}]" >www/tree.json
     echo "[{\"path\": \"model.safetensors\", \"size\": $bytes, \"lfs\": {\"oid\": \"$digest\"}}]" >www/tree2.json
-    sed "/ssl/d; /GatedRepo/d; s|org/model|$MODEL|; s/@HTTP@/$HUB/; s/@COMMIT@/0123abc/; s/@DIGEST@/$digest/; s/@BYTES@/$bytes/" \
+    sed "/ssl/d; /GatedRepo/d; s|org/model|$MODEL|; s/@HTTP@/$HUB/; s/@COMMIT@/0123abcd/; s/@DIGEST@/$digest/; s/@BYTES@/$bytes/" \
         "$HERE/../swarm/doors/nginx.conf" >nginx.conf
     nginx -e error.log -c nginx.conf -p "$LAB" &>log/nginx </dev/null &
     await curl -sSf "http://$HUB/ping"

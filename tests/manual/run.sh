@@ -78,7 +78,7 @@ first-model() {
         await cluster on "$ALONE" test -S /run/d7y/peer.sock
         ;;
     'd7y mount '*) enter "$ALONE" ;;
-    'python3 '*) enter "$ALONE" '^3 tensors' ;;
+    'python3 '*) enter "$ALONE" '^104 tensors' ;;
     'd7y task ls') enter "$ALONE" 'model\.safetensors' ;;
     'd7y get '*)
         start_hub
@@ -86,8 +86,8 @@ first-model() {
         cluster on "$ALONE" sh -c 'ln -s /share/programs/* /usr/local/bin/'
         enter "$ALONE"
         opens_with docs/how-to/files.md "$1"
-        is "$(ls share/programs/weights)" = model.safetensors
-        cmp share/programs/weights/model.safetensors www/signed/weights
+        diff -r -x README.md -x model.safetensors "share/programs/${MODEL#*/}" www/small
+        cmp "share/programs/${MODEL#*/}/model.safetensors" www/signed/weights
         ;;
     'umount '*)
         enter "$ALONE"
