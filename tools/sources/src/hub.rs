@@ -36,6 +36,7 @@ const REDIRECT_ADVICE: &str = "if that is the hub, make it the endpoint, for exa
 pub struct Repository {
     hub: Hub,
     authorization: Option<HeaderValue>,
+    access: HubAccess,
     name: Name,
     commit: OnceCell<String>,
     batches: Mutex<Batches>,
@@ -65,6 +66,7 @@ impl Repository {
         Ok(Self {
             hub: Hub::new(&access.endpoint, forwarder)?.retrying(report_wait),
             authorization: authorization(access)?,
+            access: access.clone(),
             name,
             commit: OnceCell::new(),
             batches: Mutex::default(),
@@ -204,7 +206,7 @@ impl Repository {
 
     fn check<B>(&self, answer: &Response<B>) -> Result<()> {
         let Name { owner, repository, revision, .. } = &self.name;
-        check_status(answer, &format!("{owner}/{repository}@{revision}"), self.authorization.is_some())
+        check_status(answer, &format!("{owner}/{repository}@{revision}"), &self.access)
     }
 
     /// The commit in a file's URL.
@@ -240,25 +242,23 @@ pub async fn full_name(model: &str, choice: &Choice, forwarder: Forwarder) -> Re
     let hub = Hub::new(&choice.hugging_face.endpoint, Arc::new(forwarder))?.retrying(report_wait);
     let url = hub.url(&format!("/api/models/{model}")).context("the model's name is not valid")?;
     let (_, answer) = hub.ask(Method::GET, url, authorization.as_ref()).await?;
-    check_status(&answer, &format!("{model}, a model without an organisation"), authorization.is_some())?;
+    check_status(&answer, &format!("{model}, a model without an organisation"), &choice.hugging_face)?;
     let described: Value = document(answer, &ListingBudget::new(choice)).await?;
     Ok(described["id"].as_str().filter(|id| id.contains('/')).context(NO_HUB)?.to_owned())
 }
 
-fn check_status<B>(answer: &Response<B>, name: &str, has_token: bool) -> Result<()> {
+fn check_status<B>(answer: &Response<B>, name: &str, access: &HubAccess) -> Result<()> {
     let status = answer.status();
     let said = answer.headers().get("x-error-message").map(|said| format!(": {said:?}")).unwrap_or_default();
     let said = format!("the hub answers {status} for {name}{said}");
+    let (missing, token) =
+        ("check the name, the revision and the path, and end a directory with /", &access.token_advice);
+    let denied = format!("check the name; a private or gated repository needs HF_TOKEN or a login; {token}");
+    // The hub hides a private repository from another account.
+    let hidden = format!("{missing}; {token}");
     let (reason, advice) = match status.as_u16() {
-        401 | 403 if has_token => (
-            Reason::Denied,
-            "check the name; a private or gated repository needs HF_TOKEN with access, and the hub has refused the one given",
-        ),
-        401 | 403 => (
-            Reason::Denied,
-            "check the name; a private or gated repository needs HF_TOKEN, and none was given",
-        ),
-        404 => (Reason::NotFound, "check the name, the revision and the path, and end a directory with /"),
+        401 | 403 => (Reason::Denied, denied.as_str()),
+        404 => (Reason::NotFound, if access.token.is_some() { hidden.as_str() } else { missing }),
         429 => (
             Reason::RateLimited,
             "its rate limit is used up, so try again later or set HF_TOKEN for a higher one",
