@@ -19,6 +19,7 @@ mod keys;
 mod layer;
 mod liar;
 mod liars;
+mod lost;
 mod managed;
 mod mirror;
 mod moved;

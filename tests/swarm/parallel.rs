@@ -42,12 +42,12 @@ async fn seed_and_node(cluster: &Cluster) -> (Peer, Peer) {
 
 /// Otherwise containerd would pull the waiting layers itself, beside the seed.
 #[tokio::test(flavor = "multi_thread")]
-async fn layers_that_wait_for_their_turn_count_as_supplied() {
+async fn layers_that_wait_for_their_turn_are_not_left_to_containerd() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let references: Vec<_> = (1..12).map(|files| TestLayer::noise(files, 1 << 16).push(&registry)).collect();
     registry.always(Turn::Drip(10));
     let (_seed, node) = seed_and_node(&cluster).await;
-    let opened = references.iter().map(|layer| node.client.open_if_supplied(layer, SOON / 100, SOON));
+    let opened = references.iter().map(|layer| node.client.open_if_supplied(layer, SOON / 100, SOON / 4));
     for opened in futures_util::future::join_all(opened).await {
         assert_eq!(crate::refused(opened).0, Reason::Deadline);
     }

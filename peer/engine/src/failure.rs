@@ -41,6 +41,8 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         OriginError::TooLong { .. } | OriginError::Redirect { .. } | OriginError::Protocol { .. } => {
             FailureCode::BadReply
         }
+        // A complete response without a byte: the blob was emptied.
+        OriginError::Truncated { received: 0, source: None, .. } => FailureCode::BadReply,
         OriginError::Tree { fault: TreeFault::Absent, .. } => FailureCode::NotFound,
         OriginError::Tree { fault: TreeFault::Denied, .. } => FailureCode::Unauthorized,
         OriginError::Tree { fault: TreeFault::Unusable, .. } => FailureCode::BadReply,
@@ -48,9 +50,8 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
     };
     // Where nobody answers nobody may ever: a registry that only containerd reaches.
     let passing = match error {
-        OriginError::RateLimited { .. }
-        | OriginError::FileRateLimited { .. }
-        | OriginError::Truncated { .. } => true,
+        OriginError::RateLimited { .. } | OriginError::FileRateLimited { .. } => true,
+        OriginError::Truncated { .. } => code == FailureCode::Unavailable,
         OriginError::Refused { status, .. } => status.is_server_error(),
         _ => false,
     };

@@ -64,18 +64,24 @@ fn contents_of(layers: Vec<Layer>) -> Option<Vec<Content>> {
 
 pub async fn fetch(services: &Services, traces: &Traces, wanted: FetchImage) -> Answer {
     let tasks = wanted.layers.iter().map(|raw| digest_from_wire(raw)).collect::<Result<Vec<_>, _>>();
-    let (Ok(manifest), Ok(tasks)) = (digest_from_wire(&wanted.manifest_digest), tasks) else {
-        return invalid("a digest is malformed");
-    };
+    let Ok(tasks) = tasks else { return invalid("a digest is malformed") };
     let (engine, answer) = (&services.engine, |missing| Answer::of(response::Kind::MissingBytes(missing)));
     let incomplete = engine.completer.incomplete();
     let risk = incomplete.iter().filter(|it| tasks.contains(&it.task)).find_map(|it| it.risk.as_ref());
     let Some(mut layers) = tasks.iter().map(|task| engine.cache.layer(*task)).collect::<Option<Vec<_>>>()
     else {
+        // A start learns of a loss at once. Other callers learn of it when it has put the layer at risk.
+        let is_lost =
+            (risk.is_some() || !wanted.completes) && tasks.iter().any(|it| engine.opener.is_lost(*it));
         return match risk.filter(|_| wanted.completes) {
+            _ if is_lost => Answer::failure(Reason::Gone, "the registry has lost or damaged a layer"),
             Some(risk) => Answer::failure(Reason::Unavailable, risk.clone()),
             None => answer(MissingBytes { lacks_index: true, ..MissingBytes::default() }),
         };
+    };
+    // A caller that only asks whether a layer is lost names no image, and must not cause the work below.
+    let Ok(manifest) = digest_from_wire(&wanted.manifest_digest) else {
+        return invalid("a digest is malformed");
     };
     layers.retain(|layer| layer.missing_chunks() > 0);
     let (scope, trace) = match risk {

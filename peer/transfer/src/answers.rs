@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::codec::{
     Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, ONE_CONNECTION, OTHER_ZONE,
-    SUPPLIED, TICKETS, WireError,
+    QUEUED, SUPPLIED, TICKETS, WireError,
 };
 use crate::compression::Chooser;
 use crate::haves::decode_runs;
@@ -232,6 +232,7 @@ impl OpenAnswers {
                 Ok(Some(Opened::Staged { number: header.number, record, frame }))
             }
             Kind::Working if header.number == SUPPLIED => Ok(Some(Opened::Supplied)),
+            Kind::Working if header.number == QUEUED => Ok(Some(Opened::Queued)),
             Kind::Working if header.number == OTHER_ZONE => Ok(Some(Opened::OtherZone)),
             Kind::Working if header.number == ONE_CONNECTION => Ok(Some(Opened::OneConnection)),
             Kind::Working => Ok(Some(Opened::Working)),

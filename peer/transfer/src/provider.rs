@@ -51,6 +51,8 @@ pub enum Opening<F = Region> {
     Working,
     /// The same, and bytes of the task come from its origin.
     Supplied,
+    /// The download waits behind others of its repository. Older clients take it for a sign of life.
+    Queued,
     /// The server is not in the zone that the Open named.
     OtherZone,
     /// The layer has come over one connection to its registry, which was the limit. Older clients take it for a sign of life.

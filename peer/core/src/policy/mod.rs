@@ -175,8 +175,6 @@ pub const LINK_COMPRESSION: u32 = 3;
 
 /// Refusals after which whoever reads the origin is believed: one alone may come from a peer that is being restarted.
 pub(crate) const REFUSALS: u32 = 2;
-/// The time that a layer has to show its own progress before other layers of its repository speak for it.
-pub(crate) const OWN_WORD: Duration = Duration::from_millis(250);
 /// The interval between checks that a task which another peer wanted still has followers.
 pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
 

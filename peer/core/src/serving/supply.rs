@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use crate::policy::{OWN_WORD, REFUSALS};
+use d7y_types::FailureCode;
+
+use crate::policy::REFUSALS;
 
 /// The evidence that an opening has given so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Signs {
     /// Somebody sends it, or it has come.
     pub supplied: bool,
+    /// Since the last refusal, its download has waited behind others of its repository.
+    pub is_queued: bool,
     /// The number of times that a peer has refused it.
     pub refusals: u32,
 }
@@ -22,27 +26,24 @@ pub enum Word {
 }
 
 impl Signs {
-    /// The word for somebody who has waited for so long, was told `Later` at `before` last, and waits no longer than `within`.
+    /// The word for somebody who has waited for so long, and waits no longer than `within`.
     ///
-    /// A layer that waits for its turn behind others of the same repository, and was not refused itself, is as good as they are: after a
-    /// moment, and at the very end. In between it may be stuck at a registry that gives the others. `neighbours_come` says whether any are
-    /// on their way, and is asked then only.
-    pub fn word(
-        self,
-        before: Duration,
-        waited: Duration,
-        within: Duration,
-        neighbours_come: impl FnOnce() -> bool,
-    ) -> Word {
-        let is_asked_for = before < OWN_WORD || waited >= within;
+    /// Only a layer's own bytes end the wait early. At its end, a layer that still waits for its turn is accepted, because containerd
+    /// would otherwise download it a second time. `neighbours_come` says whether other layers of its repository are arriving.
+    pub fn word(self, waited: Duration, within: Duration, neighbours_come: impl FnOnce() -> bool) -> Word {
         match within.checked_sub(waited).filter(|left| !left.is_zero()) {
             _ if self.supplied => Word::Yes,
-            _ if self.refusals >= REFUSALS => Word::No,
-            Some(left) if waited < OWN_WORD => Word::Later(left.min(OWN_WORD - waited)),
-            _ if is_asked_for && self.refusals == 0 && neighbours_come() => Word::Yes,
+            _ if self.refusals >= REFUSALS && !self.is_queued => Word::No,
             Some(left) => Word::Later(left),
+            None if self.is_queued || (self.refusals == 0 && neighbours_come()) => Word::Yes,
             None => Word::No,
         }
+    }
+
+    /// True when an opening has failed for good. A seed that has not refused it may only be away, and still hold the layer.
+    pub fn is_lost(failure: FailureCode, refusals: u32, has_seeds: bool) -> bool {
+        matches!(failure, FailureCode::NotFound | FailureCode::BadReply | FailureCode::Misnamed)
+            && (refusals > 0 || !has_seeds)
     }
 }
 
@@ -52,29 +53,25 @@ mod tests {
 
     #[test]
     fn what_can_be_had_and_what_cannot() {
-        let after = |before, waited, signs: Signs, neighbours_come| {
-            let [before, waited] = [before, waited].map(Duration::from_millis);
-            signs.word(before, waited, Duration::from_secs(15), || neighbours_come)
+        let word = |signs: Signs, neighbours_come, waited| {
+            signs.word(Duration::from_secs(waited), Duration::from_secs(15), || neighbours_come)
         };
-        let word = |supplied, refusals, neighbours_come, waited| {
-            after(0, waited, Signs { supplied, refusals }, neighbours_come)
-        };
-        let later = |milliseconds| Word::Later(Duration::from_millis(milliseconds));
+        let refused = |refusals| Signs { refusals, ..Signs::default() };
+        let queued = |refusals| Signs { is_queued: true, ..refused(refusals) };
+        let later = |seconds| Word::Later(Duration::from_secs(seconds));
         for (what, word, expected) in [
-            ("somebody sends it", word(true, 5, false, 0), Word::Yes),
-            ("one refusal may be a peer that restarts", word(false, 1, false, 1000), later(14_000)),
-            ("two are believed", word(false, 2, true, 0), Word::No),
-            ("it speaks for itself first", word(false, 0, true, 100), later(150)),
-            ("then its neighbours do", word(false, 0, true, 250), Word::Yes),
-            ("not for what was refused", word(false, 1, true, 250), later(14_750)),
-            ("who works and has nothing to show", word(false, 0, false, 15_000), Word::No),
+            ("somebody sends it", word(Signs { supplied: true, ..refused(5) }, false, 0), Word::Yes),
+            ("one refusal may be a peer that restarts", word(refused(1), false, 1), later(14)),
+            ("two are believed", word(refused(2), true, 0), Word::No),
+            ("its neighbours do not end the wait", word(refused(0), true, 1), later(14)),
+            ("nor does its place in the queue", word(queued(0), true, 1), later(14)),
+            ("another source has queued it", word(queued(2), false, 1), later(14)),
+            ("still queued at the end", word(queued(2), false, 15), Word::Yes),
+            ("still behind its neighbours at the end", word(refused(0), true, 15), Word::Yes),
+            ("not if it was refused", word(refused(1), true, 15), Word::No),
+            ("who works and has nothing to show", word(refused(0), false, 15), Word::No),
         ] {
             assert_eq!(word, expected, "{what}");
         }
-        let nothing = Signs::default();
-        assert_eq!(after(250, 3000, nothing, true), later(12_000), "neighbours that come later");
-        assert_eq!(after(3000, 15_000, nothing, true), Word::Yes, "until the end");
-        let now = Duration::ZERO;
-        assert_eq!(nothing.word(now, now, now, || true), Word::Yes, "who cannot wait");
     }
 }

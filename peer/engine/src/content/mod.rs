@@ -153,7 +153,7 @@ impl OriginReads {
         self.store.commit(staging, index, &sealed).map_err(|error| OpenFailure::internal(&error))
     }
 
-    /// Tells the nodes that a blob is coming while it waits behind others of its repository, here or at the registry. Otherwise their
+    /// Tells the nodes that a blob waits behind others of its repository, here or at the registry. Otherwise their
     /// containerd would give up on d7y, and add its own requests to those that the registry is serving.
     pub async fn report_queueing(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
         let mut every =
@@ -161,7 +161,7 @@ impl OriginReads {
         loop {
             every.tick().await;
             if blob_of(content).is_some_and(|blob| self.origin.is_behind_others(&blob)) {
-                reporter.supplied();
+                reporter.queued();
             }
         }
     }

@@ -225,6 +225,7 @@ impl Upstream {
                 Opened::OtherZone => staged.is_from_other_zone = true,
                 Opened::Width(_) => {}
                 Opened::OneConnection => reporter.note_one_connection(),
+                Opened::Queued => reporter.queued(),
                 Opened::Working => {
                     self.tell(*task, Headway::Sign(Sign::Working)).await;
                     reporter.working();

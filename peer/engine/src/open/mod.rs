@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use d7y_chassis::quotas::Party;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::FileAccess;
-use d7y_peer_core::{Headway, Kind, TaskEvent};
+use d7y_peer_core::{Headway, Kind, Signs, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
 use d7y_types::{Content, FailureCode, Sha256Digest, TaskId};
@@ -340,6 +340,13 @@ impl Opener {
     /// Waits at most `within` to learn whether a source supplies the content.
     pub async fn supply(&self, content: &Content, within: Duration) -> Supply {
         self.openings.supply(content, within).await
+    }
+
+    /// True while the failure of the task's last opening stands, if that failure is for good.
+    pub fn is_lost(&self, task: TaskId) -> bool {
+        let refusals = self.running(task).map_or(0, |progress| progress.borrow().refused.0);
+        let has_seeds = !self.upstream.seeds.of(task).is_empty();
+        self.openings.failure(task).is_some_and(|failure| Signs::is_lost(failure.code, refusals, has_seeds))
     }
 
     /// The progress of the task's opening, while it runs or its failure stands.

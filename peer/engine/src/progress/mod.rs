@@ -57,6 +57,8 @@ pub struct Progress {
     pub is_full: bool,
     /// True when bytes of the layer have come: from the origin, or from a peer that gets them from there.
     pub supplied: bool,
+    /// Since the last refusal, the download has waited behind others of its repository.
+    pub is_queued: bool,
     /// The layer has come over one connection to its registry, which was the limit.
     pub had_one_connection: bool,
     /// The number of refusals by peers that read the origin for others, and the text of the last one.

@@ -84,6 +84,8 @@ impl Reporter {
             self.follows(now.chain.iter().cloned());
             if now.supplied {
                 self.supplied();
+            } else if now.is_queued {
+                self.queued();
             }
             let is_alive = std::mem::replace(&mut signs, now.signs) != now.signs;
             if std::mem::replace(&mut headway, now.headway()) < now.headway() {
@@ -101,9 +103,13 @@ impl Reporter {
         self.progress.send_if_modified(|progress| !std::mem::replace(&mut progress.supplied, true));
     }
 
+    pub fn queued(&self) {
+        self.progress.send_if_modified(|progress| !std::mem::replace(&mut progress.is_queued, true));
+    }
+
     /// A peer that reads the origin for others says that it cannot.
     pub fn refused(&self, why: &str) {
-        self.progress.send_modify(|progress| progress.refused = (progress.refused.0 + 1, why.into()));
+        self.progress.send_modify(|it| (it.refused, it.is_queued) = ((it.refused.0 + 1, why.into()), false));
     }
 
     pub fn staging(&self, staging: &Arc<Staging>) {

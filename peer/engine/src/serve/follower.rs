@@ -46,6 +46,7 @@ pub struct Follower<'a> {
     known: u64,
     /// True when it knows that bytes come from the origin.
     supplied: bool,
+    knows_queue: bool,
     /// The peers that this one follows, as it was told.
     chain: Arc<[String]>,
     /// The [`Progress::width`] that it was told.
@@ -76,6 +77,7 @@ impl<'a> Follower<'a> {
             signs: 0,
             known: 0,
             supplied: false,
+            knows_queue: false,
             chain: Arc::default(),
             width: 0,
             closing,
@@ -117,6 +119,9 @@ impl<'a> Follower<'a> {
                 if self.send.send(Opening::Supplied).await.is_err() {
                     return unavailable("the requesting peer disconnected");
                 }
+            }
+            if now.is_queued && !now.supplied && !std::mem::replace(&mut self.knows_queue, true) {
+                let _ = self.send.send(Opening::Queued).await;
             }
             // Only a follower that gets pieces here needs connections. If it has gone, the next wait notices that.
             if self.staging.is_some() && std::mem::replace(&mut self.width, now.width) != now.width {

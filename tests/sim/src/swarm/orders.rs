@@ -78,7 +78,7 @@ impl Swarm {
         let peer = &self.peers[number];
         if let (Some(within), Some(opening), Role::Node) =
             (self.settings.client_waits, &peer.process.opening, peer.info.role)
-            && opening.word.word(Duration::ZERO, self.now.since(opening.began), within, || false) == Word::No
+            && opening.word.word(self.now.since(opening.began), within, || false) == Word::No
         {
             self.give_up(number, &unavailable());
         }
