@@ -70,6 +70,9 @@ impl Containers {
                         None => self.images.open_elsewhere(layer, deadline).await,
                         local => local,
                     };
+                    if supplied.is_none() {
+                        self.images.remove_if_lost(layer, false).await;
+                    }
                     let source = match supplied {
                         Some(Ok(())) => continue,
                         // Such as a full disk, without which the blob would have been enough.
@@ -165,6 +168,7 @@ impl Containers {
             Ok(Ok(())) => Ok(()),
             Ok(Err(source)) => {
                 self.metrics.start_stranded();
+                self.images.remove_if_lost(layer, false).await;
                 Err(SnapshotError::NotUnpacked { layer, source })
             }
             Err(_) => Err(SnapshotError::Unpacking(layer)),

@@ -1,4 +1,4 @@
-//! Other sources of a lazy layer: a blob in containerd's content store, and other repositories.
+//! Other sources of a lazy layer: a blob in containerd's content store, and other repositories. Without any, its images are removed.
 //!
 //! A snapshot names only the repository of the image that was pulled first. containerd does not ask again for a later image that shares
 //! the layer, and the first repository may be deleted before the layer is complete.
@@ -7,11 +7,14 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::time::{Duration, Instant};
 
+use containerd_client::services::v1::{DeleteImageRequest, ListImagesRequest, images_client::ImagesClient};
 use d7y_peer_client::ClientError;
-use d7y_proto::local::Reason;
-use d7y_types::{LayerRef, Sha256Digest};
+use d7y_proto::local::{FetchImage, Reason};
+use d7y_types::{LayerRef, Sha256Digest, registry_host};
 
 use super::Images;
+use crate::meta::{Filters, RemoteLayer};
+use crate::resolve::{Image, containerd, in_namespace};
 
 /// The time that the peer may take to read one blob.
 const READ_DEADLINE: Duration = Duration::from_secs(3600);
@@ -31,7 +34,8 @@ impl Images {
             searched.retain(|_, at| at.elapsed() < OFFER_AGAIN);
             for layer in tasks.iter().filter_map(|task| store.lazy_layer(*task)) {
                 if !offered.contains_key(&layer.task())
-                    && self.offer_local_blob(&layer, READ_DEADLINE).await.is_some()
+                    && (self.offer_local_blob(&layer, READ_DEADLINE).await.is_some()
+                        || self.remove_if_lost(layer.task(), true).await)
                 {
                     offered.insert(layer.task(), Instant::now());
                 } else if let Entry::Vacant(entry) = searched.entry(layer.task()) {
@@ -86,5 +90,61 @@ impl Images {
             }
         }
         None
+    }
+
+    /// Removes the images of a layer that the peer reports as lost, so that their next start pulls again. Returns true for such a layer.
+    pub async fn remove_if_lost(&self, task: Sha256Digest, completes: bool) -> bool {
+        let (remotes, layers) = (self.store.of_task(task), vec![task.0.to_vec()]);
+        let wanted = FetchImage { layers, completes, ..FetchImage::default() };
+        // A layer that was verified once may be on a peer that is away.
+        let is_lost = remotes.iter().all(|remote| !remote.proven)
+            && self.peer.fetch_image(wanted).await.is_err_and(|error| error.reason() == Reason::Gone);
+        for remote in remotes.iter().filter(|_| is_lost) {
+            let removed = tokio::time::timeout(ELSEWHERE_DEADLINE, self.remove_images(remote)).await;
+            if let Err(error) = removed.unwrap_or_else(|late| Err(late.into())) {
+                tracing::warn!(layer = %task, "failed to remove the images of a lost layer: {error:#}");
+            }
+        }
+        is_lost
+    }
+
+    async fn remove_images(&self, lost: &RemoteLayer) -> anyhow::Result<()> {
+        let parts = (&self.socket, &self.resolver, &self.differ);
+        let (Some(socket), Some(resolver), Some(differ)) = parts else { return Ok(()) };
+        let mut client = ImagesClient::new(containerd(socket.clone()));
+        for namespace in &differ.namespaces().await? {
+            let names = client.list(in_namespace(namespace, ListImagesRequest::default())?).await?;
+            let claimants = resolver.claims(namespace, &[lost.chain_id]).await?.remove(0).images;
+            for named in names.into_inner().images {
+                let (name, target) = (named.name, named.target.unwrap_or_default().digest);
+                if let Some(image) = resolver.lazy_image_at(namespace, &target, &claimants).await
+                    && self.is_broken(image, lost).await
+                {
+                    tracing::warn!(image = name, layer = %lost.layer.digest, "removing an image whose layer the registry has lost or damaged; its next start pulls it again");
+                    let delete = DeleteImageRequest { name, ..Default::default() };
+                    client.delete(in_namespace(namespace, delete)?).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Each image is judged by its own repositories, because any other image can name its layer.
+    async fn is_broken(&self, image: &Image, lost: &RemoteLayer) -> bool {
+        let own = image.position(lost.chain_id).and_then(|at| image.layers[at].as_ref());
+        let Some(own) = own.filter(|own| own.digest == lost.layer.digest) else { return false };
+        for source in &image.sources {
+            // containerd notes a registry without its port.
+            let is_same = registry_host(&lost.layer.registry) == source.registry;
+            let registry = if is_same { &lost.layer.registry } else { &source.registry }.clone();
+            let layer = LayerRef { registry, ..source.of(own) };
+            let opened = self.peer.open_layer(&layer, ELSEWHERE_DEADLINE).await.map_err(|it| it.reason());
+            if !matches!(opened, Err(Reason::NotFound | Reason::BadReply | Reason::Misnamed)) {
+                return false;
+            }
+        }
+        // containerd may have unpacked the layer for another namespace.
+        let (rows, chain_id) = (self.store.list(&Filters::default()), lost.chain_id.to_string());
+        rows.iter().all(|row| row.remote.is_some() || !row.name.ends_with(&chain_id))
     }
 }

@@ -31,13 +31,11 @@ use crate::containerd::differ::{Differ, Lease};
 use crate::images::blobs::LAYER_LABEL;
 use crate::resolve::{
     CONFIG_LABEL, CRI_MANIFEST, CRI_REFERENCE, ContainerdContent, Content, MANIFEST_LABEL,
-    MAX_DOCUMENT_BYTES, SNAPSHOT_REF, SOURCE_LABEL, UNPACKED_LABEL, chained_layers, containerd, in_namespace,
-    split_reference,
+    MAX_DOCUMENT_BYTES, SNAPSHOT_REF, SNAPSHOTTER, SOURCE_LABEL, UNPACKED_LABEL, chained_layers, containerd,
+    in_namespace, split_reference,
 };
 
 const NAMESPACE: &str = "k8s.io";
-/// This snapshotter's name in containerd's configuration.
-const SNAPSHOTTER: &str = "d7y";
 /// The entries of an image's indexes that are looked up.
 const MAX_ENTRIES: usize = 256;
 /// The peer may wait for other peers, and then for a silent registry.

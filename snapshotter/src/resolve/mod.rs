@@ -19,5 +19,7 @@ pub(crate) use documents::chained_layers;
 pub use documents::exercise as exercise_document;
 pub(crate) use labels::{CRI_MANIFEST, CRI_REFERENCE};
 pub use labels::{Hints, SNAPSHOT_REF, namespace_of, split_reference};
-pub(crate) use resolver::{CONFIG_LABEL, MANIFEST_LABEL, MAX_DOCUMENT_BYTES, SOURCE_LABEL, UNPACKED_LABEL};
+pub(crate) use resolver::{
+    CONFIG_LABEL, MANIFEST_LABEL, MAX_DOCUMENT_BYTES, SNAPSHOTTER, SOURCE_LABEL, UNPACKED_LABEL,
+};
 pub use resolver::{Claimants, Image, Resolver, Source, Unresolved};

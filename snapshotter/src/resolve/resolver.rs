@@ -26,6 +26,8 @@ pub const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
 pub const MANIFEST_LABEL: &str = "containerd.io/gc.ref.content.m.";
 /// The beginning of the label that a config has once its image is unpacked, with the name of the snapshotter.
 pub const UNPACKED_LABEL: &str = "containerd.io/gc.ref.snapshot.";
+/// This snapshotter's name in containerd's configuration.
+pub const SNAPSHOTTER: &str = "d7y";
 /// Sources that are tried: each costs a pull a refusal.
 const MAX_SOURCES: usize = 4;
 
@@ -210,6 +212,17 @@ impl Resolver {
             }
         }
         Ok(found)
+    }
+
+    /// The one `of` these images that a manifest or an index leads to, unless another snapshotter has unpacked it.
+    pub async fn lazy_image_at<'a>(&self, namespace: &str, at: &str, of: &'a [Image]) -> Option<&'a Image> {
+        let root = self.content.info(namespace, at.parse().ok()?).await.ok()??;
+        let is_below = |digest: Sha256Digest| root.labels.values().any(|it| *it == digest.to_string());
+        let image = of.iter().find(|image| image.manifest == root.digest || is_below(image.manifest))?;
+        let manifest = self.content.info(namespace, image.manifest).await.ok()??;
+        let config = self.content.info(namespace, manifest.labels.get(CONFIG_LABEL)?.parse().ok()?).await;
+        let labels = config.ok()??.labels;
+        labels.keys().filter_map(|key| key.strip_prefix(UNPACKED_LABEL)).eq([SNAPSHOTTER]).then_some(image)
     }
 
     /// The images below a manifest or an index that are unpacked and lack blobs, with those layers only. Of other platforms containerd may have

@@ -20,7 +20,7 @@ use crate::images::Data;
 use crate::reads::Readers;
 use crate::stage::{
     SOON, UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, serving, serving_data, start,
-    wait_complete, wait_until,
+    start_with, wait_complete, wait_until, with_nerdctl,
 };
 
 /// Shortens the wait before an image is reported as at risk.
@@ -32,14 +32,27 @@ pub fn for_second_layer(image: &Image, answer: impl Fn() -> Answer + Send + Sync
     Some(Arc::new(move |asked| if asked.blob.as_ref() == Some(&layer) { answer() } else { Answer::Pass }))
 }
 
-/// The pull succeeds while the data layer downloads. The registry then loses that layer, and the seed its download.
+/// The pull succeeds while the data layer downloads. The registry then denies access to that layer, as after the end of a
+/// login, and the seed loses its download.
 pub fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted) -> Result<D7yNode> {
+    pull_and_lose_with(&[&Ctr], lab, cluster, data, wanted)
+}
+
+fn pull_and_lose_with(
+    clients: &[&dyn Client],
+    lab: &Lab,
+    cluster: &mut Cluster,
+    data: &Data,
+    wanted: &Wanted,
+) -> Result<D7yNode> {
     let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
     cluster.registry.counter.set_rule(for_second_layer(&data.image, stall));
     let node = node(cluster, lab, "node", &[IMPATIENT], &[])?;
-    Ctr.pull(&node.node, wanted)?;
-    ensure!(metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])? == 2);
-    cluster.registry.counter.set_rule(for_second_layer(&data.image, not_found));
+    clients.iter().try_for_each(|client| client.pull(&node.node, wanted))?;
+    let lazy = metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])?;
+    ensure!(lazy == 2 * clients.len() as u64);
+    let denied = || Answer::Refuse(StatusCode::FORBIDDEN, Vec::new());
+    cluster.registry.counter.set_rule(for_second_layer(&data.image, denied));
     cluster.seed.service.restart_with(lab, &[])?;
     Ok(node)
 }
@@ -74,7 +87,7 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
         let mut node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
         node.peer.service.restart_with(lab, &[])?;
 
-        let names_cause = |risk: &Value| risk.as_str().is_some_and(|cause| cause.contains("no such blob"));
+        let names_cause = |risk: &Value| risk.as_str().is_some_and(|cause| cause.contains("refused access"));
         wait_until("the status names the cause", || Ok(names_cause(&image_status(lab, &node)?["atRisk"])))?;
         let status = image_status(lab, &node)?;
         ensure!(status["present"].as_f64() < Some(1.0) && layers_at_risk(&node)? == 1, "{status}");
@@ -94,6 +107,29 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
         cluster.registry.counter.set_rule(for_second_layer(&data.image, not_found));
         cluster.seed.service.daemon.kill()?;
         printed(start(&node, &wanted, "app")?, &data.sum()).map(drop)
+    })
+}
+
+/// Both clients pull only what is missing, the CRI plugin as for `IfNotPresent`.
+#[test]
+fn image_with_a_lost_layer_is_pulled_again_but_not_after_an_ended_login() -> Result<()> {
+    with_nerdctl(|lab, nerdctl| {
+        let (broken, fixed) =
+            (Data::summing(lab, "data", 4, 400_000)?, Data::summing(lab, "fixed", 5, 300_000)?);
+        let (mut cluster, wanted) = serving(lab, &broken.image)?;
+        let node = pull_and_lose_with(&[&Ctr, nerdctl], lab, &mut cluster, &broken, &wanted)?;
+        let has_image =
+            |client: &Node| anyhow::Ok(output(&mut client.ctr(&["images", "ls", "-q"]))?.contains("/app"));
+        let pods = node.node.of_pods();
+        wait_until("the image is at risk", || Ok(layers_at_risk(&node)? == 1))?;
+        fails_with(start(&node, &wanted, "denied"), "refused access")?;
+        ensure!(has_image(&pods)? && has_image(&node.node)?, "an ended login has removed the image");
+
+        cluster.registry.counter.set_rule(for_second_layer(&broken.image, not_found));
+        wait_until("the image is removed", || Ok(!has_image(&pods)? && !has_image(&node.node)?))?;
+        cluster.registry.push_as(&fixed.image, "app", &broken.image.tag)?;
+        let _run = printed(start_with(nerdctl, &node, &wanted, "run")?, &fixed.sum())?;
+        printed(start(&node, &wanted, "pod")?, &fixed.sum()).map(drop)
     })
 }
 
@@ -121,7 +157,7 @@ fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
         let (data, mut cluster, wanted) = serving_data(lab, 4, 400_000)?;
         let archive = archive(lab, &wanted)?;
         let node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
-        fails_with(start(&node, &wanted, "before"), "no such blob")?;
+        fails_with(start(&node, &wanted, "before"), "refused access")?;
 
         output(node.node.of_pods().ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
         let _started = printed(start(&node, &wanted, "after")?, &data.sum())?;

@@ -226,7 +226,7 @@ mod nightly {
     }
 
     #[test]
-    fn alerts_follow_a_layer_that_the_registry_has_lost() -> Result<()> {
+    fn alerts_follow_a_layer_that_the_registry_denies() -> Result<()> {
         with_prometheus(|lab| {
             let data = Data::idle(lab, "data", 16, 256 << 10)?;
             let (mut cluster, wanted) = serving(lab, &data.image)?;
