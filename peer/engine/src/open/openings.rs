@@ -210,16 +210,15 @@ impl Openings {
     /// Waits until it shows whether somebody can give the layer; without that the opening is given up.
     pub async fn supply(&self, content: &Content, within: Duration) -> Supply {
         let Some(mut progress) = self.running(content.task()) else { return Supply::Shown };
-        let (began, mut before) = (tokio::time::Instant::now(), Duration::ZERO);
+        let began = tokio::time::Instant::now();
         let refused = loop {
             let now = progress.borrow_and_update().clone();
             if let Some(Outcome::Failed(failure)) = now.outcome {
                 return Supply::Failed(failure);
             }
-            let signs = Signs { supplied: now.supplied || now.outcome.is_some(), refusals: now.refused.0 };
-            let waited = began.elapsed();
-            let told = std::mem::replace(&mut before, waited);
-            match signs.word(told, waited, within, || self.is_read(content)) {
+            let supplied = now.supplied || now.outcome.is_some();
+            let signs = Signs { supplied, is_queued: now.is_queued, refusals: now.refused.0 };
+            match signs.word(began.elapsed(), within, || self.is_read(content)) {
                 Word::Yes => return Supply::Shown,
                 Word::No => break now.refused.1,
                 Word::Later(pause) => {
