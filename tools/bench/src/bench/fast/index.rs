@@ -30,8 +30,9 @@ pub fn round(lab: &Lab, reference: &str, recorder: &mut Recorder) -> Result<()> 
         if magic == [0x1f, 0x8b] { ("igzip", Compression::Gzip) } else { ("zstd", Compression::Zstd) };
     let mut decode = command("sh", ["-c", r#"exec "$0" -dc <"$1" >/dev/null"#, program]);
     decode.arg(&blob);
-    recorder
-        .time(Step { name: DECODE, baseline: None, bytes }, &[], || d7y_rig::command::run(&mut decode))?;
+    recorder.time(Step { name: DECODE, baseline: None, bytes }, &[], None, || {
+        d7y_rig::command::run(&mut decode)
+    })?;
 
     let mut seed = cluster.peer(lab, "builder", Link(None))?;
     seed.service.restart_with(
@@ -39,6 +40,7 @@ pub fn round(lab: &Lab, reference: &str, recorder: &mut Recorder) -> Result<()> 
         &ALONE.iter().chain(&["--set=role=seed"]).map(|word| (*word).into()).collect::<Vec<_>>(),
     )?;
     let step = Step { name: "largest layer, a seed indexes it", baseline: Some(DECODE), bytes };
-    recorder
-        .time(step, &[&seed.service.daemon], || seed.open_layer(&LayerRef { compression, ..layer }, INDEXED))
+    recorder.time(step, &[&seed.service.daemon], None, || {
+        seed.open_layer(&LayerRef { compression, ..layer }, INDEXED)
+    })
 }

@@ -1,4 +1,4 @@
-//! Wall time of a step, and the CPU time that it costs each daemon and the busiest of their threads.
+//! Wall time of a step, and the CPU time that it costs the client, each daemon and the busiest of their threads.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
@@ -6,24 +6,31 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
 use serde::Serialize;
 
 use crate::bench::figures::Samples;
 use crate::bench::median;
+use d7y_rig::cluster::Peer;
 use d7y_rig::daemon::Daemon;
 use d7y_rig::table::Table;
-use d7y_rig::usage;
+use d7y_rig::usage::{self, Meter};
 
 /// Threads are read this often. A thread that ends loses at most this much of its time.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// Daemons that used less CPU time are left out of the table.
-const SHOWN_FROM_SECONDS: f64 = 0.05;
+/// The commands of a step, with the processes of a mount.
+const CLIENT: &str = "client";
+/// The names of the CPU times that [`Recorder::figures`] has: the node's peer, the seed, the scheduler, the origin and the client.
+pub const CPU: [&str; 5] = ["first-peer", "seed-peer", "scheduler", "nginx", CLIENT];
 
 #[derive(Default)]
 pub struct Recorder {
     samples: Vec<Sample>,
     /// The conditions of the next steps. Steps are compared only within one group.
     pub group: String,
+    /// The errors of steps that have no sample.
+    pub failures: Vec<String>,
 }
 
 /// One row of the table.
@@ -42,7 +49,7 @@ pub struct Sample {
     group: String,
     step: Step,
     seconds: f64,
-    /// By daemon, with its children that have ended.
+    /// By daemon, with its children that have ended, and of the client.
     cpu_seconds: BTreeMap<String, f64>,
     busiest_thread_seconds: f64,
     /// The highest peak of one of the daemons since its start.
@@ -50,15 +57,27 @@ pub struct Sample {
 }
 
 impl Recorder {
-    /// Runs `work` and records what it costs `daemons`.
+    /// Runs `work` and records what it costs `daemons` and the client.
+    ///
+    /// The client is the commands that `work` waits for, and all processes on the host of `node` except its peer.
     pub fn time<T>(
         &mut self,
         step: Step,
         daemons: &[&Daemon],
+        node: Option<&Peer>,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         nix::unistd::sync();
         let cpu = || daemons.iter().map(|&daemon| usage::of([daemon]).cpu_seconds).collect::<Vec<_>>();
+        let mut meter = Meter::start(node.map(|node| std::slice::from_ref(&node.host)).unwrap_or_default())?;
+        let mut client = || {
+            meter.sample()?;
+            let (ended, peer) =
+                (getrusage(UsageWho::RUSAGE_CHILDREN)?, node.map(|node| &node.service.daemon));
+            let waited = (ended.user_time() + ended.system_time()).num_microseconds() as f64 / 1e6;
+            anyhow::Ok(waited + meter.per_host().cpu_seconds - usage::of(peer).cpu_seconds)
+        };
+        let client_before = client()?;
         let (before, (stop, stopped)) = (cpu(), mpsc::channel::<()>());
         let (result, seconds, busiest_thread_seconds) = std::thread::scope(|scope| {
             let watching = scope.spawn(move || busiest_thread(daemons, &stopped));
@@ -69,7 +88,8 @@ impl Recorder {
         });
         let result = result.context(step.name)?;
         let spent = cpu().into_iter().zip(before).map(|(after, before)| after - before);
-        let cpu_seconds = daemons.iter().map(|daemon| daemon.name().to_owned()).zip(spent).collect();
+        let names = daemons.iter().map(|daemon| daemon.name().to_owned());
+        let cpu_seconds = names.zip(spent).chain([(CLIENT.to_owned(), client()? - client_before)]).collect();
         let peaks = daemons.iter().map(|&daemon| usage::of([daemon]).peak_memory_bytes);
         let peak_memory_bytes = peaks.max().unwrap_or_default();
         eprintln!("{}: {}: {seconds:.2} s", self.group, step.name);
@@ -85,6 +105,11 @@ impl Recorder {
         Ok(result)
     }
 
+    /// Removes the sample of a step whose result was wrong.
+    pub fn discard_last(&mut self) {
+        self.samples.pop();
+    }
+
     pub fn samples(&self) -> &[Sample] {
         &self.samples
     }
@@ -96,21 +121,23 @@ impl Recorder {
             "s",
             "MB/s",
             "time / baseline",
-            "CPU s/GB",
-            "busiest thread s/GB",
+            "CPU s",
+            "busiest thread s",
             "peak MiB",
         ]);
         self.first_samples().for_each(|sample| table.row(self.row(sample)));
         table
     }
 
-    /// The MB/s of each sample.
-    pub fn speeds(&self) -> Samples {
-        let mut speeds = Samples::new();
-        for Sample { group, step, seconds, .. } in &self.samples {
-            speeds.add(format!("{group}: {}", step.name), &[("MB/s", step.bytes as f64 / 1e6 / seconds)]);
+    /// The MB/s, the seconds and the [`CPU`] seconds of each sample.
+    pub fn figures(&self) -> Samples {
+        let mut figures = Samples::new();
+        for Sample { group, step, seconds, cpu_seconds, .. } in &self.samples {
+            let cpu = CPU.map(|name| (name, cpu_seconds.get(name).copied().unwrap_or(f64::NAN)));
+            let times = [("MB/s", step.bytes as f64 / 1e6 / seconds), ("s", *seconds)];
+            figures.add(format!("{group}: {}", step.name), &[&times[..], &cpu[..]].concat());
         }
-        speeds
+        figures
     }
 
     /// The first sample of each step in each group.
@@ -132,7 +159,7 @@ impl Recorder {
         let (seconds, gigabytes) = (median(name, &|sample| sample.seconds), bytes as f64 / 1e9);
         let cpu = first.cpu_seconds.keys().filter_map(|daemon| {
             let spent = median(name, &|sample| sample.cpu_seconds.get(daemon).copied().unwrap_or_default());
-            (spent >= SHOWN_FROM_SECONDS).then(|| format!("{daemon} {:.2}", spent / gigabytes))
+            (spent > 0.0).then(|| format!("{daemon} {spent:.2}"))
         });
         let ratio =
             |baseline| format!("{:.2} ({baseline})", seconds / median(baseline, &|sample| sample.seconds));
@@ -143,7 +170,7 @@ impl Recorder {
             format!("{:.0}", gigabytes * 1e3 / seconds),
             baseline.map(ratio).unwrap_or_default(),
             cpu.collect::<Vec<_>>().join(", "),
-            format!("{:.2}", median(name, &|sample| sample.busiest_thread_seconds) / gigabytes),
+            format!("{:.2}", median(name, &|sample| sample.busiest_thread_seconds)),
             format!("{:.0}", median(name, &|sample| (sample.peak_memory_bytes >> 20) as f64)),
         ]
     }
@@ -184,7 +211,7 @@ mod tests {
             group: "TLS".into(),
             step: Step { name, baseline, bytes: 2_000_000_000 },
             seconds,
-            cpu_seconds: [("peer".to_owned(), seconds), ("idle".to_owned(), 0.0)].into(),
+            cpu_seconds: [("seed-peer".to_owned(), seconds), ("idle".to_owned(), 0.0)].into(),
             busiest_thread_seconds: 1.0,
             peak_memory_bytes: 3 << 20,
         };
@@ -194,9 +221,10 @@ mod tests {
         let recorder = Recorder { samples, ..Recorder::default() };
         assert_eq!(
             recorder.row(&recorder.samples[1]),
-            ["TLS", "get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
+            ["TLS", "get", "4.00", "500", "2.00 (curl)", "seed-peer 4.00", "1.00", "3"]
         );
         assert_eq!(recorder.table().to_string().lines().count(), 5);
-        assert_eq!(recorder.speeds().spread("TLS: get", "MB/s").map(|spread| spread.median), Some(500.0));
+        let medians = ["MB/s", "s", "seed-peer", CLIENT].map(|it| recorder.figures().median("TLS: get", it));
+        assert_eq!(medians, [Some(500.0), Some(4.0), Some(4.0), None]);
     }
 }

@@ -43,6 +43,8 @@ pub enum Section {
     OneNode,
     /// A large file, beside curl
     Files,
+    /// 10,000 small files, beside curl
+    SmallFiles,
     /// The memory of idle daemons
     Memory,
 }
@@ -91,6 +93,7 @@ impl Section {
             }
             Self::OneNode => "cloud --rows aria2,get-new,get-seeded,mount-new,mount-seeded --shard-mib 128",
             Self::Files => "fast --mib 512 --networks tls",
+            Self::SmallFiles => "fast --mib 0 --files 10000 --networks tls",
             Self::Memory => "idle --settle 10",
         };
         command.to_owned()

@@ -5,6 +5,7 @@ use super::markdown::{cell, table};
 use super::section::Section;
 use crate::bench::cloud::{COPIES, Row, SECONDS};
 use crate::bench::compare::Work;
+use crate::bench::fast::CPU;
 use crate::bench::figures::Samples;
 use crate::bench::indexing::{ALL, BUSIEST, HASH, PARALLEL, PEAK, SERIAL};
 use crate::bench::rollout::rows;
@@ -17,6 +18,19 @@ const ROUND_TRIP: [(&str, &str); 7] = [
     (rows::NYDUS_IMAGE, "d7y on the Nydus image"),
     (rows::NEW_NODE, "d7y, new node"),
     (rows::PLAIN_WARM, "containerd, image on the node"),
+];
+
+const FROM_PEERS: &str = "d7y get, peers have it";
+const WAYS: [(&str, &str); 9] = [
+    ("curl, HTTPS", "curl"),
+    ("d7y get", "`d7y get`"),
+    (FROM_PEERS, "`d7y get`, peers have the file"),
+    ("d7y mount", "`d7y mount`"),
+    ("d7y volume", "Volume"),
+    ("d7y proxy", "Proxy"),
+    ("d7y mirror", "Mirror"),
+    ("d7y hub endpoint", "Hub endpoint"),
+    ("d7y S3 gateway", "S3 gateway"),
 ];
 
 pub fn of(section: Section, samples: &Samples) -> String {
@@ -46,23 +60,13 @@ pub fn of(section: Section, samples: &Samples) -> String {
             let rows = rows.map(|(row, name)| (row.name(), name));
             figures(samples, "Client | s | Copies from the origin", &[SECONDS, COPIES], rows)
         }
-        Section::Files => {
-            let rows = [
-                ("curl, HTTPS", "curl"),
-                ("d7y get, no peer has it", "`d7y get`"),
-                ("d7y get, peers have it", "`d7y get`, peers have the file"),
-                ("d7y proxy", "Proxy"),
-                ("d7y mirror", "Mirror"),
-                ("d7y mount", "`d7y mount`"),
-                ("d7y S3 gateway", "S3 gateway"),
-            ];
-            figures(
-                samples,
-                "Client | MB/s",
-                &["MB/s"],
-                rows.map(|(step, name)| (format!("tls: {step}"), name)),
-            )
-        }
+        Section::Files => figures(
+            samples,
+            "Client | MB/s",
+            &["MB/s"],
+            WAYS.map(|(step, name)| (format!("tls: {step}"), name)),
+        ),
+        Section::SmallFiles => small_files(samples),
         Section::Indexing => figures(
             samples,
             "Work | All threads, CPU s | Busiest thread, CPU s | Peak MiB",
@@ -81,6 +85,18 @@ pub fn of(section: Section, samples: &Samples) -> String {
             figures(samples, "Daemon | MiB", &["RSS MiB"], rows)
         }
     }
+}
+
+fn small_files(samples: &Samples) -> String {
+    let reads = |(step, name): (&str, &str)| {
+        [("", "First"), (", second read", "Second")]
+            .map(|(group, read)| (format!("tls, small files{group}: {step}"), format!("{name} | {read}")))
+    };
+    let rows: Vec<_> = WAYS.into_iter().filter(|(step, _)| *step != FROM_PEERS).flat_map(reads).collect();
+    let titles =
+        "Client | Read | s | Peer, CPU s | Seed, CPU s | Scheduler, CPU s | Origin, CPU s | Client, CPU s";
+    let columns: Vec<_> = std::iter::once("s").chain(CPU).collect();
+    figures(samples, titles, &columns, rows.iter().map(|(row, name)| (row, name.as_str())))
 }
 
 /// `rows` has each row of the samples with its name on the page.
