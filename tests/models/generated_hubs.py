@@ -68,7 +68,8 @@ def run(*command: object, **variables: str) -> bytes:
     except subprocess.TimeoutExpired:
         raise Finding(f"{' '.join(words)} hangs") from None
     if ended.returncode:
-        raise Refused(f"{' '.join(words)}: exit {ended.returncode}: {ended.stderr.decode(errors='replace').strip()[-700:]}")
+        said = "\n    ".join(ended.stderr.decode(errors="replace").strip().splitlines()[-5:])
+        raise Refused(f"{' '.join(words)}: exit {ended.returncode}: {said}")
     return ended.stdout
 
 
@@ -95,18 +96,21 @@ class Trial:
                 raise
             self.download(command)
 
-    def get(self, peer: str, revision: str = "main") -> None:
-        url = f"{self.url}@{self.repository.commit if revision == 'commit' else revision}"
+    def pinned(self) -> str:
+        return f"{self.url}@{self.repository.commit}"
+
+    def get(self, url: str, peer: str = "one") -> None:
         self.download(partial(run, "d7y", "get", url, "-o", self.out, "--peer", f"{peer}.yaml"))
 
     def get_files(self) -> None:
         # Behind a hidden redirect, only the listing has the sha256, and a request for one file does not read that.
-        self.expect("config.json", *[WEIGHTS] * (not self.is_damaged or self.behaviour.large_redirect != "hidden"))
+        is_undetectable = self.is_damaged and self.behaviour.large_redirect == "hidden"
+        self.files = {path: self.files[path] for path in (["config.json"] if is_undetectable else ["config.json", WEIGHTS])}
         commands = [("d7y", "get", f"{self.url}/{path}", "--local-dir", self.out, "--peer", "one.yaml") for path in self.files]
         self.download(lambda: [run(*command) for command in commands])
 
-    def mount(self, revision: str) -> None:
-        run("d7y", "mount", f"{self.url}@{self.repository.commit if revision == 'commit' else revision}", self.out, "--peer", "one.yaml")
+    def mount(self, url: str, peer: str = "one") -> None:
+        run("d7y", "mount", url, self.out, "--peer", f"{peer}.yaml")
         try:
             self.read_mount()
         finally:
@@ -126,12 +130,9 @@ class Trial:
         for path in filter(is_large, self.files):
             self.repository.damage(path, "flipped bit", self.rng)
         try:
-            self.get("one")
+            self.get(self.url)
         except Refused as error:
             raise Finding(f"the preheat succeeded, but the node does not have the model: {error}") from None
-
-    def expect(self, *paths: str) -> None:
-        self.files = {path: self.files[path] for path in paths}
 
     def download(self, command: Callable[[], object]) -> None:
         try:
@@ -164,12 +165,13 @@ class Trial:
 
 WAYS: dict[str, Callable[[Trial], None]] = {
     "hub endpoint": lambda trial: trial.hf(ENDPOINT),
-    "get without a peer": lambda trial: trial.get("none"),
-    "get": lambda trial: trial.get("one"),
-    "get by commit": lambda trial: trial.get("one", "commit"),
+    "get without a peer": lambda trial: trial.get(trial.url, "none"),
+    "get": lambda trial: trial.get(trial.url),
+    "get by commit": lambda trial: trial.get(trial.pinned()),
     "get of single files": Trial.get_files,
-    "mount by branch": lambda trial: trial.mount("main"),
-    "mount by commit": lambda trial: trial.mount("commit"),
+    "mount by branch": lambda trial: trial.mount(trial.url),
+    "mount by commit": lambda trial: trial.mount(trial.pinned()),
+    "mount without a peer": lambda trial: trial.mount(trial.url, "none"),
     "volume": Trial.volume,
     "preheat": Trial.preheat,
 }
@@ -191,7 +193,7 @@ def finding(seed: int, must_succeed: bool, way: str) -> str | None:
     except (Refused, Finding) as error:
         if must_succeed or isinstance(error, Finding):
             logs = [f"{log}: {line}" for log in Path().glob("*.log") for line in log.read_text().splitlines() if f"{trial.repository.name}/" in line]
-            return "\n    ".join([f"  {way}: {error}", *trial.repository.requests[-12:], *logs[-4:]])
+            return "\n    ".join([f"  {way}: {error}", *trial.repository.requests[-12:], *logs[-2:]])
     return None
 
 
