@@ -63,14 +63,17 @@ def draw(seed: int) -> tuple[Behaviour, dict[str, int]]:
 
 def run(*command: object, **variables: str) -> bytes:
     words = [str(word) for word in command]
+    process = subprocess.Popen(words, env=os.environ | variables, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     try:
-        ended = subprocess.run(words, env=os.environ | variables, capture_output=True, timeout=COMMAND_SECONDS, check=False)
+        output, errors = process.communicate(timeout=COMMAND_SECONDS)
     except subprocess.TimeoutExpired:
-        raise Finding(f"{' '.join(words)} hangs") from None
-    if ended.returncode:
-        said = "\n    ".join(ended.stderr.decode(errors="replace").strip().splitlines()[-5:])
-        raise Refused(f"{' '.join(words)}: exit {ended.returncode}: {said}")
-    return ended.stdout
+        # Do not wait for it: a killed reader stays until its mount answers.
+        process.kill()
+        raise Finding(f"{' '.join(words)} has not ended after {COMMAND_SECONDS} s") from None
+    if process.returncode:
+        said = "\n    ".join(errors.decode(errors="replace").strip().splitlines()[-5:])
+        raise Refused(f"{' '.join(words)}: exit {process.returncode}: {said}")
+    return output
 
 
 class Trial:
@@ -114,7 +117,7 @@ class Trial:
         try:
             self.read_mount()
         finally:
-            run("umount", "--lazy", self.out)
+            run("umount", "--force", "--lazy", self.out)
 
     def volume(self) -> None:
         csi = partial(run, sys.executable, Path(__file__).with_name("csi.py"), os.environ["DRIVER"])
