@@ -60,7 +60,7 @@ fn each_growing_part_is_reserved() {
 #[test]
 fn later_frame_cannot_exceed_the_reserved_window() {
     let archive = tar(&[Item::file("f", "content")]);
-    for (first, later, is_taken) in [(10, 23, true), (25, 25, true), (23, 24, false)] {
+    for (first, later, is_taken) in [(10, 25, true), (17, 23, true), (25, 25, true), (23, 24, false)] {
         let blob = [zstd_frame(&archive[..512], first), zstd_frame(&archive[512..], later)].concat();
         let spec = layer_ref(&blob, &archive, Compression::Zstd);
         let error = build_layer(&spec, &*blob, &mut Store::new(), &BuildOptions::default()).err();

@@ -214,9 +214,10 @@ pub(crate) fn compression_of(first: &[u8]) -> Compression {
 }
 
 /// The largest window of a zstd blob's frames: that of the first (RFC 8878, 3.1.1.1.2), from the 8 MiB that every decoder supports
-/// to libzstd's limit of 128 MiB. A frame to skip and a single segment state no window.
+/// to libzstd's limit of 128 MiB. A frame to skip and a single segment state no window. One below a block's 128 KiB (0x38) only
+/// fits its own content, as the first tar header of zstd:chunked does.
 fn window_log_of(first: &[u8]) -> u32 {
-    let [0x28, _, _, _, flags, size, ..] = *first else { return 27 };
+    let [0x28, _, _, _, flags, size @ 0x38..=0xff, ..] = *first else { return 27 };
     if flags & 0x20 == 0 { (10 + u32::from(size).div_ceil(8)).clamp(23, 27) } else { 27 }
 }
 
