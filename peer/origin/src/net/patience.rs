@@ -59,7 +59,8 @@ impl Patience {
 
     /// A full allowance with the same limits, for another part of the same download. Its caller does not retry.
     pub fn renewed(&self) -> Self {
-        Self { bulk_expense: self.bulk_expense, ..Self::new(self.retry.clone(), self.no_progress) }
+        let Self { bulk_expense, replaces_silence, .. } = *self;
+        Self { bulk_expense, replaces_silence, ..Self::new(self.retry.clone(), self.no_progress) }
     }
 
     /// Two attempts, for a range that its download repeats once the other ranges have ended.
