@@ -250,7 +250,7 @@ fn lazy_layers(store: &Store) -> HashMap<Sha256Digest, LayerRef> {
 }
 
 /// Opens a blob in containerd's content store. Fails for a link.
-async fn open_blob(differ: &Differ, blob: Sha256Digest) -> io::Result<File> {
+pub(super) async fn open_blob(differ: &Differ, blob: Sha256Digest) -> io::Result<File> {
     let path = differ.links().store().path().await.map_err(io::Error::other)?.join(blob.to_hex());
     let mut options = tokio::fs::File::options();
     options.read(true).custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());

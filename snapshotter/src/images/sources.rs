@@ -12,9 +12,9 @@ use d7y_peer_client::ClientError;
 use d7y_proto::local::{FetchImage, Reason};
 use d7y_types::{LayerRef, Sha256Digest, registry_host};
 
-use super::Images;
+use super::{Images, blobs::open_blob};
 use crate::meta::{Filters, RemoteLayer};
-use crate::resolve::{Image, containerd, in_namespace};
+use crate::resolve::{Image, Source, containerd, in_namespace};
 
 /// The time that the peer may take to read one blob.
 const READ_DEADLINE: Duration = Duration::from_secs(3600);
@@ -77,7 +77,7 @@ impl Images {
         let mut images = tokio::time::timeout_at(deadline.into(), search).await.ok()?;
         images.retain(|image| image.layers.iter().flatten().any(|layer| layer.digest == own.digest));
         let mut others = Vec::new();
-        for other in images.iter().flat_map(|image| &image.sources).map(|source| source.of(own)) {
+        for other in images.iter().flat_map(|image| &image.sources).map(|source| layer_at(source, own)) {
             let is_new = !others.contains(&other) && remotes.iter().any(|remote| remote.layer != other);
             if is_new && other.task() == task {
                 others.push(other);
@@ -92,13 +92,14 @@ impl Images {
         None
     }
 
-    /// Removes the images of a layer that the peer reports as lost, so that their next start pulls again. Returns true for such a layer.
+    /// Removes the images of a lost layer that no other repository gives, so that their next start pulls again. True for such a layer.
     pub async fn remove_if_lost(&self, task: Sha256Digest, completes: bool) -> bool {
         let (remotes, layers) = (self.store.of_task(task), vec![task.0.to_vec()]);
         let wanted = FetchImage { layers, completes, ..FetchImage::default() };
         // A layer that was verified once may be on a peer that is away.
         let is_lost = remotes.iter().all(|remote| !remote.proven)
-            && self.peer.fetch_image(wanted).await.is_err_and(|error| error.reason() == Reason::Gone);
+            && self.peer.fetch_image(wanted).await.is_err_and(|error| error.reason() == Reason::Gone)
+            && self.open_elsewhere(task, Instant::now() + ELSEWHERE_DEADLINE).await.is_none();
         for remote in remotes.iter().filter(|_| is_lost) {
             let removed = tokio::time::timeout(ELSEWHERE_DEADLINE, self.remove_images(remote)).await;
             if let Err(error) = removed.unwrap_or_else(|late| Err(late.into())) {
@@ -112,39 +113,49 @@ impl Images {
         let parts = (&self.socket, &self.resolver, &self.differ);
         let (Some(socket), Some(resolver), Some(differ)) = parts else { return Ok(()) };
         let mut client = ImagesClient::new(containerd(socket.clone()));
+        let has_blob = open_blob(differ, lost.layer.digest).await.is_ok();
         for namespace in &differ.namespaces().await? {
             let names = client.list(in_namespace(namespace, ListImagesRequest::default())?).await?;
             let claimants = resolver.claims(namespace, &[lost.chain_id]).await?.remove(0).images;
             for named in names.into_inner().images {
-                let (name, target) = (named.name, named.target.unwrap_or_default().digest);
-                if let Some(image) = resolver.lazy_image_at(namespace, &target, &claimants).await
-                    && self.is_broken(image, lost).await
+                let (name, target) = (named.name, named.target.unwrap_or_default());
+                if let Some(image) = resolver.lazy_image_at(namespace, &target.digest, &claimants).await
+                    && self.is_broken(image, lost, has_blob).await
                 {
                     tracing::warn!(image = name, layer = %lost.layer.digest, "removing an image whose layer the registry has lost or damaged; its next start pulls it again");
-                    let delete = DeleteImageRequest { name, ..Default::default() };
-                    client.delete(in_namespace(namespace, delete)?).await?;
+                    // containerd answers `NotFound` if the name has gone, or has moved to another image.
+                    let delete = DeleteImageRequest { name, sync: false, target: Some(target) };
+                    let failure = client.delete(in_namespace(namespace, delete)?).await.err();
+                    failure.filter(|status| status.code() != tonic::Code::NotFound).map_or(Ok(()), Err)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Each image is judged by its own repositories, because any other image can name its layer.
-    async fn is_broken(&self, image: &Image, lost: &RemoteLayer) -> bool {
+    /// Each image is judged by its own repositories, because any other image can name its layer. A loaded blob may be the last copy.
+    async fn is_broken(&self, image: &Image, lost: &RemoteLayer, has_blob: bool) -> bool {
         let own = image.position(lost.chain_id).and_then(|at| image.layers[at].as_ref());
         let Some(own) = own.filter(|own| own.digest == lost.layer.digest) else { return false };
         for source in &image.sources {
-            // containerd notes a registry without its port.
-            let is_same = registry_host(&lost.layer.registry) == source.registry;
-            let registry = if is_same { &lost.layer.registry } else { &source.registry }.clone();
-            let layer = LayerRef { registry, ..source.of(own) };
+            let layer = layer_at(source, &LayerRef { registry: lost.layer.registry.clone(), ..own.clone() });
             let opened = self.peer.open_layer(&layer, ELSEWHERE_DEADLINE).await.map_err(|it| it.reason());
-            if !matches!(opened, Err(Reason::NotFound | Reason::BadReply | Reason::Misnamed)) {
+            let is_gone = !has_blob && matches!(opened, Err(Reason::NotFound | Reason::BadReply));
+            if !is_gone && !matches!(opened, Err(Reason::Misnamed)) {
                 return false;
             }
         }
         // containerd may have unpacked the layer for another namespace.
         let (rows, chain_id) = (self.store.list(&Filters::default()), lost.chain_id.to_string());
         rows.iter().all(|row| row.remote.is_some() || !row.name.ends_with(&chain_id))
+    }
+}
+
+/// The layer in another repository. containerd notes a registry without its port, so the layer's own port is kept.
+fn layer_at(source: &Source, layer: &LayerRef) -> LayerRef {
+    let is_same = registry_host(&layer.registry) == source.registry;
+    LayerRef {
+        registry: if is_same { &layer.registry } else { &source.registry }.clone(),
+        ..source.of(layer)
     }
 }

@@ -147,6 +147,8 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
             if asked.path.starts_with("/v2/app/") { not_found() } else { Answer::Pass }
         })));
         let _started = printed(start(&node, &second, "app")?, &data.sum())?;
+        let names = output(&mut node.node.of_pods().ctr(&["images", "ls", "-q"]))?;
+        ensure!(names.contains("/app"), "an image that can start was removed: {names}");
         wait_complete(&node.peer, &data.image)
     })
 }
