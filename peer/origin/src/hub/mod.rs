@@ -25,7 +25,7 @@ use crate::forward::Forwarder;
 use crate::net::Payload;
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
 use crate::web::access::FileAccess;
-use crate::web::identity::marks_of;
+use crate::web::identity::{is_encoded, marks_of};
 
 /// The hub that is meant where nobody names another.
 pub const HUGGING_FACE: &str = "https://huggingface.co";
@@ -294,7 +294,8 @@ fn file_of(
         status if is_redirect(status) && digest.is_some() => location(&url, said).ok()?,
         _ => return None,
     };
-    version.bytes = version.bytes.or_else(|| said.get("x-linked-size")?.to_str().ok()?.parse().ok());
+    let sent_bytes = version.bytes.filter(|_| !is_encoded(said));
+    version.bytes = sent_bytes.or_else(|| said.get("x-linked-size")?.to_str().ok()?.parse().ok());
     version.bytes.filter(|bytes| *bytes > 0)?;
     let file = FileRef { digest, is_private: access.has_headers(), ..FileRef::new(url.into(), version) };
     Some(HubFile { file, access, commit, entity_tag, xet_hash })

@@ -32,11 +32,19 @@ pub(crate) struct Hop {
     pub speaker: Speaker,
     pub previous: Option<Url>,
     pub cookies: Cookies,
+    /// A response in the chain has named a commit, as a model hub does.
+    pub is_of_hub: bool,
 }
 
 impl Hop {
     pub fn first(url: Url) -> Self {
-        Self { url, speaker: Speaker::Registry, previous: None, cookies: Cookies::default() }
+        Self {
+            url,
+            speaker: Speaker::Registry,
+            previous: None,
+            cookies: Cookies::default(),
+            is_of_hub: false,
+        }
     }
 
     /// Calls `send` for each hop, with those of the `credentials` that its host may see. `send` returns the result or the next URL.

@@ -1,17 +1,16 @@
-use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
-use flate2::write::GzDecoder;
 use http::StatusCode;
 use http::header::CONTENT_ENCODING;
 use url::Url;
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::net::{Body, ContentRange, Host, PullSlot, Reply, Want, content_length, content_range};
+use crate::read::gunzip::{Gunzip, decoded_chunk};
 use crate::read::ranged::{Fork, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::registry::fetch::{Fetcher, Object, ObjectAsk};
@@ -157,18 +156,13 @@ impl Protocol for BlobRead {
         let (expected, received) = (self.end, self.position);
         let host = body.host.name.clone();
         loop {
-            let mut bytes = match body.chunk(patience).await {
+            let mut bytes = match decoded_chunk(body, coding.as_deref_mut(), patience).await {
                 _ if received == expected => return Ok(None),
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => return Err(OriginError::Truncated { host, received, expected, source: None }),
                 Err(fault) => return Err(fault.at(&host, received, expected)),
             };
             patience.arrived();
-            if let Some(coding) = coding {
-                let fault = ProtocolFault::ContentEncoding;
-                bytes =
-                    coding.decode(&bytes).map_err(|_| OriginError::Protocol { host: host.clone(), fault })?;
-            }
             let skipped = (*skip).min(bytes.len() as u64);
             *skip -= skipped;
             bytes.advance(usize::try_from(skipped).expect("not more than the length of a buffer"));
@@ -286,10 +280,8 @@ impl BlobRead {
         }
         let part = 0..self.layer.size;
         if encoded && length != Some(self.layer.size) {
-            let gzip = [&b"gzip"[..], b"x-gzip"].iter().any(|name| encoding.eq_ignore_ascii_case(name));
-            let coding = gzip.then(|| Some(Box::new(Gunzip(GzDecoder::new(Vec::new())))));
-            let coding = coding.ok_or_else(|| fault(ProtocolFault::ContentEncoding))?;
-            return Ok(Head { part, coding });
+            let coding = Gunzip::of(encoding).ok_or_else(|| fault(ProtocolFault::ContentEncoding))?;
+            return Ok(Head { part, coding: Some(coding) });
         }
         self.check_size(reply, length)?;
         Ok(Head { part, coding: None })
@@ -352,16 +344,4 @@ fn is_part(reply: &Reply) -> bool {
 struct Head {
     part: Range<u64>,
     coding: Option<Box<Gunzip>>,
-}
-
-/// Undoes an encoding that a proxy put on.
-struct Gunzip(GzDecoder<Vec<u8>>);
-
-impl Gunzip {
-    /// The decoded content of the next bytes of the body; the format allows for some thousand times as many bytes.
-    fn decode(&mut self, bytes: &[u8]) -> io::Result<Bytes> {
-        self.0.write_all(bytes)?;
-        self.0.flush()?;
-        Ok(std::mem::take(self.0.get_mut()).into())
-    }
 }

@@ -3,21 +3,21 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use d7y_types::{ByteRange, FileVersion, Sha256Digest};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, percent_encode};
 use url::Url;
 
 use crate::config::RetryConfig;
-use crate::error::{Detail, OriginError, ProtocolFault, RedirectFault, Speaker, TreeFault};
+use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
 use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
 use crate::net::{
     Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, Transport, Want, digits, is_signed,
     retry_after,
 };
 use crate::read::resume::Retry;
-use crate::web::identity::{FileHead, meant};
+use crate::web::identity::{FileHead, is_encoded, meant};
 
 /// The headers that curl also withholds from another host.
 const LOGINS: [HeaderName; 2] = [AUTHORIZATION, COOKIE];
@@ -265,15 +265,13 @@ impl FileClient {
                 body: Payload::NONE,
             };
             let reply = self.transport.send(ask, patience).await?;
+            hop.is_of_hub |= reply.headers.contains_key("x-repo-commit");
             if !is_redirect(reply.status) {
                 let status = meant(reply.status, &reply.headers);
                 let Reply { host, headers, body, has_asked_for_range, .. } = reply;
                 let head =
                     FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &hop.url);
-                // A hub's clients decode such a body, so the bytes as they arrive are not the file.
-                if status.is_success() && head.is_encoded() && headers.contains_key("x-repo-commit") {
-                    return Err(OriginError::Protocol { host, fault: ProtocolFault::ContentEncoding });
-                }
+                let head = if hop.is_of_hub { head.at_hub() } else { head };
                 let lacks_headers = self.withheld(hop.speaker).next().is_some();
                 let hop = Hop { previous: None, ..hop.clone() };
                 let reply =
@@ -336,6 +334,15 @@ impl FileReply {
     /// The URL that has answered.
     pub fn url(&self) -> &Url {
         &self.hop.url
+    }
+
+    pub fn is_of_hub(&self) -> bool {
+        self.hop.is_of_hub
+    }
+
+    /// The encoding to remove from the body. A hub's clients decode it, whereas curl saves any server's body as it arrives.
+    pub fn encoding(&self) -> Option<&HeaderValue> {
+        self.headers.get(CONTENT_ENCODING).filter(|_| self.hop.is_of_hub && is_encoded(&self.headers))
     }
 
     fn is_denied_by_storage(&self) -> bool {

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use http::header::{
-    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY,
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG,
+    LAST_MODIFIED, VARY,
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 use url::Url;
@@ -76,6 +77,7 @@ pub struct FileHead {
     /// The final path and query, if there was a redirect. Validators of different resources cannot be compared (RFC 9110, section 8.8.1).
     redirected_to: Option<String>,
     is_signed: bool,
+    is_of_hub: bool,
     answered_by: Option<Url>,
 }
 
@@ -135,7 +137,15 @@ pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
 impl FileHead {
     pub(crate) fn new(status: StatusCode, headers: HeaderMap, received: SystemTime) -> Self {
         let status = meant(status, &headers);
-        Self { status, headers, received, redirected_to: None, is_signed: false, answered_by: None }
+        Self {
+            status,
+            headers,
+            received,
+            redirected_to: None,
+            is_signed: false,
+            is_of_hub: false,
+            answered_by: None,
+        }
     }
 
     /// Notes that the request was for `asked`, and that `answered` sent this response.
@@ -152,6 +162,16 @@ impl FileHead {
         Self { redirected_to, is_signed, answered_by: Some(answered.clone()), ..self }
     }
 
+    /// Notes that a hub has sent or led to this response. Its body is decoded, so the lengths and ranges of an encoded one are void.
+    pub(crate) fn at_hub(mut self) -> Self {
+        if is_encoded(&self.headers) {
+            for name in [CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, ACCEPT_RANGES] {
+                self.headers.remove(name);
+            }
+        }
+        Self { is_of_hub: true, ..self }
+    }
+
     /// The URL after redirects.
     pub(crate) fn answered_by(&self) -> Option<&Url> {
         self.answered_by.as_ref()
@@ -166,10 +186,6 @@ impl FileHead {
         text(&self.headers, CONTENT_TYPE).to_ascii_lowercase().starts_with("text/html")
     }
 
-    pub(crate) fn is_encoded(&self) -> bool {
-        !matches!(text(&self.headers, CONTENT_ENCODING), "" | "identity")
-    }
-
     /// True when this response may contribute bytes to `wanted`. Not contradicting the version is not enough: a sign-in page does not.
     pub(crate) fn confirms(&self, wanted: &FileVersion, digest: Option<Sha256Digest>) -> bool {
         let (found, tag) = (self.marks(), entity_tag_of(wanted));
@@ -179,8 +195,9 @@ impl FileHead {
         // The reader counts the bytes of a response without a length. That comes too late for a range, so it must be no sign-in page.
         let is_file = self.headers.contains_key("x-repo-commit")
             || self.is_signed
-            || (self.has_object_tag() && !self.is_html());
-        let has_length = found.bytes.is_some() || (is_file && wanted.bytes.is_some() && !self.is_encoded());
+            || ((self.has_object_tag() || self.is_of_hub) && !self.is_html());
+        let has_length =
+            found.bytes.is_some() || (is_file && wanted.bytes.is_some() && !is_encoded(&self.headers));
         if !wanted.is_named() {
             return has_length || digest.is_some() || !is_resumable(wanted, digest);
         }
@@ -318,6 +335,10 @@ pub fn serves_ranges(status: StatusCode, headers: &HeaderMap) -> bool {
 pub(crate) fn meant(status: StatusCode, headers: &HeaderMap) -> StatusCode {
     let is_part = status == StatusCode::OK && content_range(headers).is_some();
     if is_part { StatusCode::PARTIAL_CONTENT } else { status }
+}
+
+pub(crate) fn is_encoded(headers: &HeaderMap) -> bool {
+    !matches!(text(headers, CONTENT_ENCODING), "" | "identity")
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {

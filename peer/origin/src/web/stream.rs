@@ -10,6 +10,7 @@ use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::net::{Body, Host, Patience, Want};
+use crate::read::gunzip::{Gunzip, decoded_chunk};
 use crate::read::ranged::{BodyStream, Fork, RangeUse, Ranged, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::web::client::{FileClient, FileReply};
@@ -32,6 +33,8 @@ pub(crate) struct WebRead {
     patience: Patience,
     /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
     is_open_ended: bool,
+    /// The position at which a complete response of a hub has last ended too early.
+    ended_at: Option<u64>,
 }
 
 /// The use of a response that begins before the requested range.
@@ -47,6 +50,8 @@ pub(crate) struct Connected {
     body: Body,
     /// Bytes left before the position, from an origin that ignores ranges.
     skip: u64,
+    coding: Option<Box<Gunzip>>,
+    is_whole_at_hub: bool,
 }
 
 impl WebRead {
@@ -61,6 +66,7 @@ impl WebRead {
             part: Want::Section,
             first_end: None,
             is_open_ended: false,
+            ended_at: None,
         }
     }
 
@@ -137,9 +143,11 @@ impl Protocol for WebRead {
         let must_match = is_exact && !matches!(part, Want::From(_));
         let is_rest = matches!(part, Want::Rest(_));
         let mut reply = client.ask(part, patience).await?;
+        // A range of an encoded body cannot be decoded.
+        let is_encoded_part = reply.encoding().is_some() && reply.head.is_part();
         if reply.has_asked_for_range
-            && may_refuse_range(reply.status)
-            && (first_end.take().is_some() || is_rest)
+            && (is_encoded_part
+                || (may_refuse_range(reply.status) && (first_end.take().is_some() || is_rest)))
         {
             drop(reply);
             reply = client.ask(Want::From(0), patience).await?;
@@ -152,6 +160,9 @@ impl Protocol for WebRead {
         if must_match && reply.status != StatusCode::PARTIAL_CONTENT {
             return Err(fault(ProtocolFault::IgnoresRange));
         }
+        let coding =
+            reply.encoding().map(|it| Gunzip::of(it.as_bytes()).ok_or(ProtocolFault::ContentEncoding));
+        let coding = coding.transpose().map_err(fault)?;
         let skip = position.checked_sub(start).filter(|skip| *skip == 0 || !must_match);
         let mut skip = skip.ok_or_else(|| fault(ProtocolFault::ContentRange))?;
         let found = reply.head.version();
@@ -174,17 +185,24 @@ impl Protocol for WebRead {
                 self.end = version.bytes.or(self.end);
             }
         }
-        Ok(Some(Connected { body: reply.body, skip }))
+        let is_whole_at_hub = reply.is_of_hub() && !reply.head.is_part();
+        Ok(Some(Connected { body: reply.body, skip, coding, is_whole_at_hub }))
     }
 
-    async fn read(&mut self, Connected { body, skip }: &mut Connected) -> Result<Option<Bytes>, OriginError> {
+    async fn read(&mut self, connection: &mut Connected) -> Result<Option<Bytes>, OriginError> {
+        let Connected { body, skip, coding, is_whole_at_hub } = connection;
         let (size, received) = (self.version.bytes, self.position);
         let expected = size.unwrap_or_default();
         while !self.is_at_end() {
-            let mut bytes = match body.chunk(&mut self.patience).await {
+            let mut bytes = match decoded_chunk(body, coding.as_deref_mut(), &mut self.patience).await {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) if size.map_or(!self.is_open_ended, |size| size == received) => break,
+                // A proxy may end one response early. Two that end at the same byte state another length, as a Content-Length would.
+                Ok(None) if *is_whole_at_hub && *skip == 0 && self.ended_at == Some(received) => {
+                    return Err(OriginError::Changed { host: self.host() });
+                }
                 Ok(None) => {
+                    self.ended_at = Some(received);
                     return Err(OriginError::Truncated {
                         host: self.host(),
                         received,

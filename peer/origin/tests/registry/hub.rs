@@ -1,5 +1,6 @@
 //! Hubs of models: where a file is, and who is shown the token.
 
+use std::io::Write;
 use std::sync::Arc;
 
 use d7y_origin::{FileAccess, Hub, HubEntry, HubFile, RangeUse, Resolved};
@@ -159,19 +160,64 @@ fn chunked(bytes: usize) -> Reply {
     Reply::new(200, FILE.slice(..bytes)).chunked().with("x-repo-commit", COMMIT)
 }
 
+fn gzipped(bytes: usize) -> Reply {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(&FILE[..bytes]).unwrap();
+    Reply::new(200, encoder.finish().unwrap()).with("content-encoding", "gzip").with("x-repo-commit", COMMIT)
+}
+
+#[tokio::test]
+async fn the_length_of_a_compressed_response_is_not_the_files() {
+    let server = Server::start(|_| gzipped(BYTES).with("etag", "\"a\""));
+    assert_eq!(resolve(&server, None).await.err(), Some(200));
+    let version = origin().find_file(&server.url(PATH), &FileAccess::default()).await.unwrap();
+    assert_eq!(version.bytes, None);
+}
+
 #[tokio::test]
 async fn a_listed_file_without_a_length_is_counted() {
-    let table: [(&str, Script, &str); 6] = [
+    let table: [(&str, Script, &str); 15] = [
         ("right", |_| chunked(BYTES - 1), "ok"),
         (
             "weak",
             |_| chunked(BYTES - 1).without("x-repo-commit").with("etag", format!("W/\"{COMMIT}\"")),
             "ok",
         ),
-        ("short", |_| chunked(BYTES - 2), "truncated"),
+        ("short", |_| chunked(BYTES - 2), "changed"),
+        ("short once", |it| chunked(BYTES - 1 - usize::from(it.number == 0)), "ok"),
         ("long", |_| chunked(BYTES), "too-long"),
         ("a sign-in page", |_| chunked(BYTES - 1).without("x-repo-commit"), "changed"),
-        ("compressed", |_| chunked(BYTES - 1).with("content-encoding", "gzip"), "protocol ContentEncoding"),
+        ("gzip with its own length", |_| gzipped(BYTES - 1), "ok"),
+        ("gzip in chunks", |_| gzipped(BYTES - 1).chunked(), "ok"),
+        (
+            "gzip that breaks once",
+            |it| gzipped(BYTES - 1).cut(if it.number == 0 { 100 } else { usize::MAX }),
+            "ok",
+        ),
+        ("gzip, long", |_| gzipped(BYTES), "too-long"),
+        (
+            "gzip after a redirect",
+            |it| match it.target.as_str() {
+                PATH => Reply::redirect(307, "/cdn").with("x-repo-commit", COMMIT),
+                _ => gzipped(BYTES - 1).without("x-repo-commit"),
+            },
+            "ok",
+        ),
+        (
+            "gzip, whose range is of no use",
+            |it| match (it.number, it.header("range")) {
+                (0, _) => chunked(100),
+                (_, Some(_)) => Reply::part(&FILE, 100..200)
+                    .unnamed()
+                    .with("content-encoding", "gzip")
+                    .with("x-repo-commit", COMMIT),
+                _ => gzipped(BYTES - 1),
+            },
+            "ok",
+        ),
+        ("gzip of another server", |_| gzipped(BYTES - 1).without("x-repo-commit").chunked(), "changed"),
+        ("invalid gzip", |_| chunked(BYTES - 1).with("content-encoding", "gzip"), "protocol ContentEncoding"),
+        ("brotli", |_| chunked(BYTES - 1).with("content-encoding", "br"), "protocol ContentEncoding"),
     ];
     for (what, script, expected) in table {
         let server = Server::start(script);
