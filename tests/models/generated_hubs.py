@@ -6,6 +6,7 @@ with the same sizes and other bytes, so that no cache hides a fault.
 - If hf succeeds, every way delivers the same files.
 - No way delivers wrong bytes or reports a wrong success, even if hf fails or a file in Git LFS is damaged.
 - A mount or a volume that has started can be read, except for a damaged file.
+- A volume and a mount by commit start without a request to storage. If that refuses every URL, a read fails and the log says why.
 
 hf gives up on a refused URL, so it runs again as its user would make it, also at the hub endpoint. d7y's commands run once.
 A damaged file is small: docs/explanation/guarantees.md says what a reader of a larger one can get. The hubs have no TLS, logins or Xet.
@@ -87,6 +88,7 @@ class Trial:
         self.repository, self.is_damaged = Repository(name, self.behaviour, self.files), self.behaviour.damage != "none"
         if self.is_damaged:
             self.repository.damage(WEIGHTS, self.behaviour.damage, random.Random(seed))
+        self.is_storage_untested = way in ("mount by commit", "volume")
         self.top.mkdir(parents=True)
 
     def hf(self, endpoint: str) -> None:
@@ -150,6 +152,9 @@ class Trial:
         self.repository.expire_urls()
         self.check_names()
         for path, body in self.files.items():
+            if self.is_storage_untested and self.behaviour.refuses_storage() and is_large(path):
+                self.check_refused(path)
+                continue
             try:
                 if self.is_damaged and path == WEIGHTS:
                     run("head", "-c1", self.out / path)
@@ -159,6 +164,16 @@ class Trial:
             except Refused as error:
                 if not self.is_damaged or path != WEIGHTS:
                     raise Finding(f"it has mounted, but a read fails: {error}") from None
+
+    def check_refused(self, path: str) -> None:
+        try:
+            run("head", "-c1", self.out / path)
+        except Refused:
+            lines = [line for log in Path().glob("*.log") for line in log.read_text().splitlines() if f"{self.out / path}" in line]
+            if not any("cannot be read" in line and "403 Forbidden" in line for line in lines) or any("Bearer" in line for line in lines):
+                raise Finding(f"the log does not say that storage has refused {path}") from None
+        else:
+            raise Finding(f"{path} can be read, although storage refuses it")
 
     def check_names(self) -> None:
         names = {str(path.relative_to(self.out)) for path in self.out.rglob("*") if path.is_file()}
@@ -194,7 +209,7 @@ def finding(seed: int, must_succeed: bool, way: str) -> str | None:
     try:
         WAYS[way](trial)
     except (Refused, Finding) as error:
-        if must_succeed or isinstance(error, Finding):
+        if must_succeed or isinstance(error, Finding) or ("Bearer" in str(error) and way.startswith(("mount", "volume"))):
             logs = [f"{log}: {line}" for log in Path().glob("*.log") for line in log.read_text().splitlines() if f"{trial.repository.name}/" in line]
             return "\n    ".join([f"  {way}: {error}", *trial.repository.requests[-12:], *logs[-2:]])
     return None

@@ -42,6 +42,10 @@ class Behaviour:
         share = rng.choice((0.2, 0.4, 0.7))
         return cls(**{it.name: rng.choice(get_args(it.type)) for it in fields(cls) if rng.random() < share})
 
+    def refuses_storage(self) -> bool:
+        """True if the hub sends every reader of a large file to a URL that is refused."""
+        return self.signed_urls == "always refused" and self.large_redirect not in ("none", "hidden")
+
 
 def is_large(path: str) -> bool:
     return path.endswith(".safetensors")

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use d7y_origin::OriginError;
+use d7y_origin::{OriginError, Speaker};
 use d7y_peer_client::ClientError;
 use d7y_proto::local;
 use d7y_sources::Problem;
@@ -26,6 +26,11 @@ pub fn of(error: &anyhow::Error) -> Failure {
         causes.push(error.to_string());
     }
     Failure::new(reason, causes.join(": "))
+}
+
+/// True when storage has refused each of the new URLs that the file's own server gave for it.
+pub fn is_forbidden(error: &OriginError) -> bool {
+    matches!(error, OriginError::Refused { speaker: Speaker::Storage, status, .. } if status.as_u16() == 403)
 }
 
 fn known(error: &(dyn Error + 'static)) -> Option<Failure> {

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use d7y_fuse::{Errno, Opens, ReadReply};
-use d7y_origin::{DirectFile, Origin, OriginError};
+use d7y_origin::{DirectFile, Origin, OriginError, ProtocolFault};
 use d7y_peer::Config;
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_peer_core::{Detour, Detours, Stall};
@@ -48,6 +48,7 @@ use self::peer::{Late, Liveness};
 use self::rationing::Rationing;
 use self::requested::Requested;
 use self::volume::{Arrival, Volume};
+use super::failure::is_forbidden;
 use super::plan::Plan;
 use super::redaction::Redactor;
 use d7y_sources::args::Choice;
@@ -131,7 +132,7 @@ struct Admitted {
 #[derive(Clone, Default)]
 struct State {
     copy: Copy,
-    /// No part is given of less than a whole copy: the user says so, or one had another digest.
+    /// No part is given of less than a whole copy: one had another digest, or a small file's origin ignores ranges.
     is_doubted: bool,
 }
 
@@ -426,6 +427,13 @@ impl Files {
                     if miss == Stall::Silent && is_gone(&error) && began.elapsed() < self.patience =>
                 {
                     bail!("{why}; its origin: {error}")
+                }
+                Ok(Err(error)) if miss == Stall::Silent && is_forbidden(&error) => return Err(error.into()),
+                Ok(Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }))
+                    if file.is_small() =>
+                {
+                    file.state.send_modify(|state| state.is_doubted = true);
+                    continue;
                 }
                 Ok(Err(error)) => error.into(),
                 Err(_) => anyhow!("no answer within {ANSWER_TIMEOUT:?}"),

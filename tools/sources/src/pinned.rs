@@ -56,7 +56,7 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
     let identity = match source.identify(origin, &download).await {
         Err(error) if matches!(source, Source::Hub(_)) && download.url != found.name && is_denied(&error) => {
             download = source.locate(found).await?;
-            source.identify(origin, &download).await.context("the hub's storage fails with a new URL too")?
+            source.identify(origin, &download).await.map_err(of_new_url)?
         }
         identity => identity?,
     };
@@ -82,6 +82,13 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
         unversioned(NO_VALIDATOR)
     );
     Ok(Download { version: Some(FileVersion { bytes: found.version.bytes, ..pin(identity) }), ..download })
+}
+
+/// No header of the user's can help when storage refuses a URL that the hub has just signed.
+fn of_new_url(error: Error) -> Error {
+    let Some(d7y_origin::OriginError::NoAccess { host, status }) = error.downcast_ref() else { return error };
+    let cause = format!("the hub's storage, {host}, answered {status} to a new URL too");
+    Problem::new(Reason::Denied, cause, "ask the hub's operator").into()
 }
 
 /// The version, with a step of its own if the origin forbids sharing it.

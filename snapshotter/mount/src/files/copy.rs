@@ -15,7 +15,7 @@ use ring::digest::SHA256;
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Late, Mounted, Mute, State, node_of};
-use crate::failure::Shared;
+use crate::failure::{Shared, is_forbidden};
 
 /// A whole file's descriptor is held this long after its last open. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
 const HOLD: Duration = Duration::from_secs(10);
@@ -183,18 +183,21 @@ impl Files {
         }
     }
 
-    /// Of a small file with a digest, from its origin; nothing where that does not give it.
+    /// Downloads a small file that has a digest, or cannot be read in parts. `None` leaves the peer's error in place.
     async fn own_copy(&self, file: &Mounted) -> Option<Result<File>> {
         let admitted = self.locate(file).await.ok()?;
-        let (digest, all, _turn) = (
-            admitted.located.download().digest?,
-            ByteRange::new(0, file.found.version.bytes?),
-            self.own_copies.acquire().await,
-        );
-        let bytes = timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()?.ok()?;
+        let digest = admitted.located.download().digest;
+        if digest.is_none() && !file.state.borrow().is_doubted {
+            return None;
+        }
+        let (all, _turn) = (ByteRange::new(0, file.found.version.bytes?), self.own_copies.acquire().await);
+        let bytes = match timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()? {
+            Ok(bytes) => bytes,
+            Err(error) => return is_forbidden(&error).then(|| Err(error.into())),
+        };
         let keep = move || {
             ensure!(
-                ring::digest::digest(&SHA256, &bytes).as_ref() == digest.0,
+                digest.is_none_or(|digest| ring::digest::digest(&SHA256, &bytes).as_ref() == digest.0),
                 "the data from the file's origin does not match its digest"
             );
             let mut copy = tempfile::tempfile()?;
