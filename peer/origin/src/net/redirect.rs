@@ -33,18 +33,12 @@ pub(crate) struct Hop {
     pub previous: Option<Url>,
     pub cookies: Cookies,
     /// A response in the chain has named a commit, as a model hub does.
-    pub is_of_hub: bool,
+    pub is_hub: bool,
 }
 
 impl Hop {
     pub fn first(url: Url) -> Self {
-        Self {
-            url,
-            speaker: Speaker::Registry,
-            previous: None,
-            cookies: Cookies::default(),
-            is_of_hub: false,
-        }
+        Self { url, speaker: Speaker::Registry, previous: None, cookies: Cookies::default(), is_hub: false }
     }
 
     /// Calls `send` for each hop, with those of the `credentials` that its host may see. `send` returns the result or the next URL.

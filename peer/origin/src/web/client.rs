@@ -265,13 +265,13 @@ impl FileClient {
                 body: Payload::NONE,
             };
             let reply = self.transport.send(ask, patience).await?;
-            hop.is_of_hub |= reply.headers.contains_key("x-repo-commit");
+            hop.is_hub |= reply.headers.contains_key("x-repo-commit");
             if !is_redirect(reply.status) {
                 let status = meant(reply.status, &reply.headers);
                 let Reply { host, headers, body, has_asked_for_range, .. } = reply;
                 let head =
                     FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &hop.url);
-                let head = if hop.is_of_hub { head.at_hub() } else { head };
+                let head = if hop.is_hub { head.at_hub() } else { head };
                 let lacks_headers = self.withheld(hop.speaker).next().is_some();
                 let hop = Hop { previous: None, ..hop.clone() };
                 let reply =
@@ -336,13 +336,13 @@ impl FileReply {
         &self.hop.url
     }
 
-    pub fn is_of_hub(&self) -> bool {
-        self.hop.is_of_hub
+    pub fn is_hub(&self) -> bool {
+        self.hop.is_hub
     }
 
     /// The encoding to remove from the body. A hub's clients decode it, whereas curl saves any server's body as it arrives.
     pub fn encoding(&self) -> Option<&HeaderValue> {
-        self.headers.get(CONTENT_ENCODING).filter(|_| self.hop.is_of_hub && is_encoded(&self.headers))
+        self.headers.get(CONTENT_ENCODING).filter(|_| self.hop.is_hub && is_encoded(&self.headers))
     }
 
     fn is_denied_by_storage(&self) -> bool {

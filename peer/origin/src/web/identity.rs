@@ -77,7 +77,7 @@ pub struct FileHead {
     /// The final path and query, if there was a redirect. Validators of different resources cannot be compared (RFC 9110, section 8.8.1).
     redirected_to: Option<String>,
     is_signed: bool,
-    is_of_hub: bool,
+    is_hub: bool,
     answered_by: Option<Url>,
 }
 
@@ -137,15 +137,8 @@ pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
 impl FileHead {
     pub(crate) fn new(status: StatusCode, headers: HeaderMap, received: SystemTime) -> Self {
         let status = meant(status, &headers);
-        Self {
-            status,
-            headers,
-            received,
-            redirected_to: None,
-            is_signed: false,
-            is_of_hub: false,
-            answered_by: None,
-        }
+        let (redirected_to, is_signed, is_hub, answered_by) = Default::default();
+        Self { status, headers, received, redirected_to, is_signed, is_hub, answered_by }
     }
 
     /// Notes that the request was for `asked`, and that `answered` sent this response.
@@ -169,7 +162,7 @@ impl FileHead {
                 self.headers.remove(name);
             }
         }
-        Self { is_of_hub: true, ..self }
+        Self { is_hub: true, ..self }
     }
 
     /// The URL after redirects.
@@ -195,7 +188,7 @@ impl FileHead {
         // The reader counts the bytes of a response without a length. That comes too late for a range, so it must be no sign-in page.
         let is_file = self.headers.contains_key("x-repo-commit")
             || self.is_signed
-            || ((self.has_object_tag() || self.is_of_hub) && !self.is_html());
+            || ((self.has_object_tag() || self.is_hub) && !self.is_html());
         let has_length =
             found.bytes.is_some() || (is_file && wanted.bytes.is_some() && !is_encoded(&self.headers));
         if !wanted.is_named() {

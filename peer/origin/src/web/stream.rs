@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryFutureExt};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, Host, Patience, Want};
+use crate::net::{Body, Host, Patience, Want, is_signed};
 use crate::read::gunzip::{Gunzip, decoded_chunk};
 use crate::read::ranged::{BodyStream, Fork, RangeUse, Ranged, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
@@ -35,6 +35,7 @@ pub(crate) struct WebRead {
     is_open_ended: bool,
     /// The position at which a complete response of a hub has last ended too early.
     ended_at: Option<u64>,
+    was_refused: bool,
 }
 
 /// The use of a response that begins before the requested range.
@@ -67,6 +68,7 @@ impl WebRead {
             first_end: None,
             is_open_ended: false,
             ended_at: None,
+            was_refused: false,
         }
     }
 
@@ -185,7 +187,7 @@ impl Protocol for WebRead {
                 self.end = version.bytes.or(self.end);
             }
         }
-        let is_whole_at_hub = reply.is_of_hub() && !reply.head.is_part();
+        let is_whole_at_hub = reply.is_hub() && !reply.head.is_part();
         Ok(Some(Connected { body: reply.body, skip, coding, is_whole_at_hub }))
     }
 
@@ -233,7 +235,16 @@ impl Protocol for WebRead {
 
 impl Retry for WebRead {
     fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
-        if matches!(error, OriginError::TooLong { .. }) { Err(error) } else { self.patience.after(error) }
+        // A CDN may refuse a valid signature once, and a seed that preheats a file cannot request another URL.
+        let is_new =
+            self.position == 0 && self.client.digest.is_some() && is_signed(self.client.url.as_str());
+        match error {
+            OriginError::NoAccess { .. } if is_new && !std::mem::replace(&mut self.was_refused, true) => {
+                Ok(())
+            }
+            OriginError::TooLong { .. } => Err(error),
+            _ => self.patience.after(error),
+        }
     }
 }
 

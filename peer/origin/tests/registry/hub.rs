@@ -231,6 +231,22 @@ async fn a_listed_file_without_a_length_is_counted() {
 }
 
 #[tokio::test]
+async fn a_new_signed_url_that_storage_refuses_is_tried_twice() {
+    for (refusals, expected) in [(1, "ok"), (2, "no-access")] {
+        let storage =
+            Server::start(move |it| if it.number < refusals { Reply::status(403) } else { file(it) });
+        let listed = FileVersion { bytes: Some(BYTES as u64), ..FileVersion::default() };
+        let file = FileRef {
+            digest: Some(DIGEST),
+            ..FileRef::new(storage.url("/ab?Expires=1&Signature=a"), listed)
+        };
+        let stream = origin().download_file(&file, &FileAccess::default(), 0, RangeUse::default()).unwrap();
+        assert_eq!(kind(&stream.try_collect::<Vec<_>>().await.map(drop)), expected);
+        assert_eq!(storage.asked().len(), 2);
+    }
+}
+
+#[tokio::test]
 async fn a_signed_url_that_storage_refuses_is_replaced() {
     let storage = Server::start(|it| if it.target.ends_with("=0") { Reply::status(403) } else { file(it) });
     let signed = storage.url("/ab?signature=");
