@@ -85,9 +85,9 @@ fn parallel_inflate_fails_with_the_same_errors() {
     }
     check(&blob, &|| Box::new(source(cut).chain(Failing)), &limits, "Read");
     for (limits, expected) in [
-        (Limits { uncompressed_bytes: 3 << 20, ..limits }, "Limit(Uncompressed"),
-        (Limits { expansion_ratio: 2, ratio_from_bytes: 0, ..limits }, "Limit(Expansion"),
-        (Limits { chunks: 3, ..limits }, "Limit(Chunks"),
+        (Limits { uncompressed_bytes: 3 << 20, ..limits.clone() }, "Limit(Uncompressed"),
+        (Limits { expansion_ratio: 2, ratio_from_bytes: 0, ..limits.clone() }, "Limit(Expansion"),
+        (Limits { chunks: 3, ..limits.clone() }, "Limit(Chunks"),
     ] {
         check(&blob, &|| source(&blob), &limits, expected);
     }
