@@ -3,8 +3,8 @@
 //! Only `hf` refreshes a login. The hub may replace the refresh token when it is used, so a refresh that is interrupted, or that
 //! cannot write the files, would end the user's login.
 
-use std::fs::read_to_string;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// A token with its source and how to renew it, or why there is no token.
@@ -14,14 +14,19 @@ pub type Login = Result<(String, String), String>;
 pub fn saved(profile: Option<&str>, warnings: &mut Vec<String>) -> Login {
     let active = token_path().ok_or("neither HF_HOME nor HOME is set")?;
     let stored = active.with_file_name("stored_tokens");
-    let text = format!("\n{}", read_to_string(&stored).unwrap_or_default());
+    let text = format!("\n{}", read(&stored).unwrap_or_default());
     let section = |profile| text.split("\n[").find(|it| it.starts_with(&format!("oauth-{profile}]")));
     let (place, token) = match profile {
         Some(name) => (
             format!("HF_PROFILE={name} in {}", stored.display()),
             section(name).and_then(|it| field(it, "hf_token")).map(str::to_owned),
         ),
-        None => (active.display().to_string(), read_to_string(&active).ok().map(|it| it.trim().to_owned())),
+        None => {
+            let place = active.display().to_string();
+            let token =
+                read(&active).map_err(|error| format!("no login can be read from {place}: {error}"))?;
+            (place, Some(token))
+        }
     };
     let why = match token.filter(|token| !token.is_empty()) {
         // The hub refuses an expired token even for a public repository.
@@ -30,7 +35,9 @@ pub fn saved(profile: Option<&str>, warnings: &mut Vec<String>) -> Login {
         }
         Some(token) => return Ok((token, format!("{place}; run `hf auth login` to replace it"))),
         None if profile.is_none() => return Err(format!("no login can be read from {place}")),
-        None => format!("no login can be read from {place}; see `hf auth list`"),
+        None => format!(
+            "no login can be read from {place}; a profile is a login that `hf auth list` shows as oauth-NAME"
+        ),
     };
     warnings.push(format!("sending no token: {why}"));
     Err(why)
@@ -49,6 +56,10 @@ pub fn variable(name: &str) -> Option<String> {
 
 pub fn is_on(name: &str) -> bool {
     variable(name).is_some_and(|it| ["1", "on", "yes", "true"].contains(&it.to_ascii_lowercase().as_str()))
+}
+
+fn read(path: &Path) -> io::Result<String> {
+    Ok(std::fs::read_to_string(path)?.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
 fn token_path() -> Option<PathBuf> {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use d7y_fuse::OpenKind;
+use d7y_origin::OriginError;
 use d7y_peer_client::{ClientError, LinkState};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
 use d7y_proto::local::{GetFile, Priority, Reason};
@@ -193,6 +194,9 @@ impl Files {
         let (all, _turn) = (ByteRange::new(0, file.found.version.bytes?), self.own_copies.acquire().await);
         let bytes = match timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()? {
             Ok(bytes) => bytes,
+            Err(error @ (OriginError::Protocol { .. } | OriginError::Changed { .. })) => {
+                return Some(Err(error.into()));
+            }
             Err(error) => return is_forbidden(&error).then(|| Err(error.into())),
         };
         let keep = move || {

@@ -88,7 +88,9 @@ pub enum Priority {
 pub fn with_tip(mut error: clap::Error) -> clap::Error {
     let word = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
     if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') {
-        let tip = format!("give one URL; to select files of a model or a directory, use --include '{word}'");
+        let tip = format!(
+            "give one URL; to select files of a model or a directory, use --include '{word}' for each"
+        );
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error

@@ -70,10 +70,14 @@ fn token_is_chosen_as_by_hf_and_an_error_names_its_source() {
     hub.log_in(".cache/huggingface", "hf_pasted");
     hub.log_in("old", "hf_old");
     hub.log_in("xdg/huggingface", "hf_work");
+    hub.log_in("windows", "\u{feff}hf_pasted\r");
+    fs::write(hub.place.path("windows/utf16"), b"\xff\xfeh\0f\0").unwrap();
     for (variables, flags, token, words) in [
         ("", "", "hf_pasted", ".cache/huggingface/token; run `hf auth login`"),
         ("HF_TOKEN=", "", "hf_pasted", ".cache/huggingface/token"),
         ("HF_TOKEN= HF_HOME=empty", "", "none", "no login can be read from empty/token"),
+        ("HF_HOME=windows", "", "hf_pasted", "came from windows/token"),
+        ("HF_TOKEN_PATH=windows/utf16", "", "none", "valid UTF-8"),
         ("HF_TOKEN=hf_set", "", "hf_set", "came from HF_TOKEN"),
         ("HUGGING_FACE_HUB_TOKEN=hf_set", "", "hf_set", "came from HUGGING_FACE_HUB_TOKEN"),
         ("XDG_CACHE_HOME=xdg", "", "hf_work", "came from xdg/huggingface/token"),
