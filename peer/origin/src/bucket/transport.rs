@@ -44,12 +44,6 @@ pub fn other_region<'a>(
 #[derive(Debug, Clone)]
 pub struct StoreTransport(pub Arc<Forwarder>);
 
-impl StoreTransport {
-    pub fn retry() -> RetryConfig {
-        RetryConfig { retry_timeout: RETRY_FOR, ..RetryConfig::default() }
-    }
-}
-
 impl HttpConnector for StoreTransport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
@@ -67,6 +61,10 @@ impl HttpService for StoreTransport {
 }
 
 impl StoreTransport {
+    pub fn retry() -> RetryConfig {
+        RetryConfig { retry_timeout: RETRY_FOR, ..RetryConfig::default() }
+    }
+
     pub(crate) async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_page = request.extensions().get::<PageRequest>().is_some();
         let exchange = async {

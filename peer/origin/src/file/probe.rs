@@ -75,10 +75,9 @@ impl Origin {
 
     /// Reads one sample at a time, because an FTP server may allow only one connection.
     async fn sampled_in_tree(&self, url: &str, access: &FileAccess, version: FileVersion) -> FileIdentity {
-        let Some(bytes) = version
-            .bytes
-            .filter(|bytes| *bytes > 0 && TreeProtocol::of(url).is_some_and(TreeProtocol::is_dated))
-        else {
+        // There a version is only a date and a length, which a changed file can keep.
+        let is_dated = matches!(TreeProtocol::of(url), Some(TreeProtocol::Ftp(_) | TreeProtocol::Sftp));
+        let Some(bytes) = version.bytes.filter(|bytes| *bytes > 0 && is_dated) else {
             return FileIdentity { version, sharing: Sharing::Cluster };
         };
         let read = async {

@@ -16,7 +16,7 @@ use url::Url;
 use super::documents::Document;
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::location;
-use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply};
+use crate::net::{Ask, Patience, Payload, Reply};
 use crate::origin::Origin;
 use crate::origin::push::Publisher;
 use crate::registry::refusal::refusal;
@@ -173,9 +173,8 @@ impl Publisher<'_> {
                 (CONTENT_TYPE, HeaderValue::from_static(upload.media_type)),
                 (CONTENT_LENGTH, upload.body.bytes().into()),
             ]);
-            let (if_paused, client, url) = (Paused::Wait, &target.endpoint.client, &upload.url);
             let (method, body) = (upload.method.clone(), upload.body.clone());
-            let ask = Ask { if_paused, lane: Lane::Quick, client, method, url, headers, body };
+            let ask = Ask { method, headers, body, ..Ask::get(&target.endpoint.client, &upload.url) };
             let reply = self.origin.fetcher.transport.send(ask, patience).await?;
             match Challenge::choose(&reply.headers) {
                 _ if reply.status.is_success() => return Ok(reply),

@@ -164,7 +164,29 @@ impl Origin {
         name: &ImageName,
         version: &Version,
     ) -> Result<(Sha256Digest, Document, Vec<u8>), ImageError> {
-        self.until_sound(|| self.document_once(name, version)).await
+        let document = "manifest";
+        let (registry, repository) = (name.registry.as_str(), name.repository.as_str());
+        let attempt = || async {
+            let read = match self.unchanged_manifest(name, version).await {
+                Some(bytes) => Ok(bytes),
+                None => self.manifest(registry, repository, &version.to_string()).await,
+            };
+            let bytes = match read {
+                Err(OriginError::TooLong { .. }) => {
+                    return Err(ImageError::TooLarge { image: name.to_string(), document });
+                }
+                other => other?,
+            };
+            let digest = Sha256Digest(Sha256::digest(&bytes).into());
+            if matches!(version, Version::Digest(wanted) if *wanted != digest) {
+                return Err(ImageError::Digest { image: name.to_string(), document });
+            }
+            let malformed = || ImageError::Malformed { image: name.to_string(), document };
+            let parsed = Document::parse(&bytes).ok_or_else(malformed)?;
+            self.remember_manifest(name, version, digest, bytes.clone());
+            Ok((digest, parsed, bytes))
+        };
+        self.until_sound(attempt).await
     }
 
     /// A document that arrives cut or damaged is asked for again: the next reply, or the one after that, may be sound.
@@ -182,33 +204,6 @@ impl Origin {
                 outcome => return outcome,
             }
         }
-    }
-
-    async fn document_once(
-        &self,
-        name: &ImageName,
-        version: &Version,
-    ) -> Result<(Sha256Digest, Document, Vec<u8>), ImageError> {
-        let document = "manifest";
-        let (registry, repository) = (name.registry.as_str(), name.repository.as_str());
-        let read = match self.unchanged_manifest(name, version).await {
-            Some(bytes) => Ok(bytes),
-            None => self.manifest(registry, repository, &version.to_string()).await,
-        };
-        let bytes = match read {
-            Err(OriginError::TooLong { .. }) => {
-                return Err(ImageError::TooLarge { image: name.to_string(), document });
-            }
-            other => other?,
-        };
-        let digest = Sha256Digest(Sha256::digest(&bytes).into());
-        if matches!(version, Version::Digest(wanted) if *wanted != digest) {
-            return Err(ImageError::Digest { image: name.to_string(), document });
-        }
-        let malformed = || ImageError::Malformed { image: name.to_string(), document };
-        let parsed = Document::parse(&bytes).ok_or_else(malformed)?;
-        self.remember_manifest(name, version, digest, bytes.clone());
-        Ok((digest, parsed, bytes))
     }
 
     async fn config(&self, name: &ImageName, config: &Descriptor) -> Result<Vec<u8>, ImageError> {

@@ -3,15 +3,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, InconsistentKeys, RootCertStore,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
 };
 
 use crate::config::{CaFileError, ConfigFault, RegistryConfig};
@@ -37,8 +36,17 @@ struct Identity {
 }
 
 impl Trust {
+    /// A machine may have no authorities and still use plain registries, so that is only a warning.
     pub fn system() -> Self {
-        Self { roots: system_roots(), own: Vec::new(), identity: None, anybody: false }
+        let found = rustls_native_certs::load_native_certs();
+        let mut roots = RootCertStore::empty();
+        let (usable, _unusable) = roots.add_parsable_certificates(found.certs);
+        if usable == 0 {
+            tracing::warn!(
+                "the system has no certificate authorities; registries over https need origin.registries[].caFile"
+            );
+        }
+        Self { roots, ..Self::nobody() }
     }
 
     pub fn nobody() -> Self {
@@ -103,26 +111,22 @@ impl Trust {
         let builder =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
         let identity = self.identity.clone();
-        if self.own.is_empty() && !self.anybody {
-            return introduced(builder.with_root_certificates(self.roots), identity);
+        let builder = if self.own.is_empty() && !self.anybody {
+            builder.with_root_certificates(self.roots)
+        } else {
+            let algorithms = provider.signature_verification_algorithms;
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(Verifier { trust: self, algorithms }))
+        };
+        let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
+        let key = builder.crypto_provider().key_provider.load_private_key(identity.key.clone_key())?;
+        let certified = CertifiedKey::new(identity.chain.clone(), key);
+        // The server checks the certificate. rustls cannot parse some that servers accept, such as X.509 version 1.
+        match certified.keys_match() {
+            Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(error),
+            _ => Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))),
         }
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(Verifier { trust: self, algorithms });
-        introduced(builder.dangerous().with_custom_certificate_verifier(verifier), identity)
-    }
-}
-
-fn introduced(
-    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
-    identity: Option<Arc<Identity>>,
-) -> Result<ClientConfig, rustls::Error> {
-    let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
-    let key = builder.crypto_provider().key_provider.load_private_key(identity.key.clone_key())?;
-    let certified = CertifiedKey::new(identity.chain.clone(), key);
-    // The server checks the certificate. rustls cannot parse some that servers accept, such as X.509 version 1.
-    match certified.keys_match() {
-        Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(error),
-        _ => Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))),
     }
 }
 
@@ -134,27 +138,6 @@ struct Verifier {
 }
 
 impl Verifier {
-    /// Verifies as rustls does, and accepts besides a server certificate that is itself in the caFile. Private registries
-    /// are mostly set up with a self-signed certificate, for which `openssl req -x509` says that it is an authority; webpki
-    /// takes no authority for a server, docker and containerd do.
-    fn verify_chain(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        let (Trust { roots, own, .. }, cert) = (&self.trust, ParsedCertificate::try_from(end_entity)?);
-        match verify_server_cert_signed_by_trust_anchor(&cert, roots, intermediates, now, self.algorithms.all)
-        {
-            // webpki checks the dates before it says (as `Other`) that the certificate is an authority's.
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
-                if own.iter().any(|own| own == end_entity) => {}
-            chained => chained?,
-        }
-        verify_server_name(&cert, server_name)
-    }
-
     /// Under `skip_verify`, the other side only has to have the key of its certificate. A certificate that rustls cannot parse, such as one
     /// of X.509 version 1, passes without that check, because its sender could as well have made a certificate of its own.
     fn skips_signature(&self, cert: &CertificateDer<'_>) -> bool {
@@ -163,6 +146,9 @@ impl Verifier {
 }
 
 impl ServerCertVerifier for Verifier {
+    /// Verifies as rustls does, and accepts besides a server certificate that is itself in the caFile. Private registries
+    /// are mostly set up with a self-signed certificate, for which `openssl req -x509` says that it is an authority; webpki
+    /// takes no authority for a server, docker and containerd do.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -171,10 +157,18 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if !self.trust.anybody {
-            self.verify_chain(end_entity, intermediates, server_name, now)?;
+        if self.trust.anybody {
+            return Ok(ServerCertVerified::assertion());
         }
-        Ok(ServerCertVerified::assertion())
+        let (Trust { roots, own, .. }, cert) = (&self.trust, ParsedCertificate::try_from(end_entity)?);
+        match verify_server_cert_signed_by_trust_anchor(&cert, roots, intermediates, now, self.algorithms.all)
+        {
+            // webpki checks the dates before it says (as `Other`) that the certificate is an authority's.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
+                if own.iter().any(|own| own == end_entity) => {}
+            chained => chained?,
+        }
+        verify_server_name(&cert, server_name).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -204,17 +198,4 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
-}
-
-/// A machine may have no authorities and still use plain registries, so that is only a warning.
-fn system_roots() -> RootCertStore {
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    let (usable, _unusable) = roots.add_parsable_certificates(found.certs);
-    if usable == 0 {
-        tracing::warn!(
-            "the system has no certificate authorities; registries over https need origin.registries[].caFile"
-        );
-    }
-    roots
 }

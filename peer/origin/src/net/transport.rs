@@ -125,6 +125,14 @@ pub(crate) struct Ask<'a> {
     pub body: Payload,
 }
 
+impl<'a> Ask<'a> {
+    /// A short GET without headers.
+    pub fn get(client: &'a HttpClient, url: &'a Url) -> Self {
+        let (if_paused, lane, headers) = (Paused::Wait, Lane::Quick, HeaderMap::new());
+        Self { if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE }
+    }
+}
+
 pub(crate) struct Reply {
     /// The host that answered, with the port where it is not the scheme's own.
     pub host: String,

@@ -42,9 +42,6 @@ impl Want {
                 format!("bytes={}-{}", range.offset, range.end().saturating_sub(1))
             }
         };
-        HeaderMap::from_iter([(
-            RANGE,
-            HeaderValue::from_bytes(range.as_bytes()).expect("digits fit in a header"),
-        )])
+        HeaderMap::from_iter([(RANGE, HeaderValue::try_from(range).expect("digits fit in a header"))])
     }
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
+use http::StatusCode;
 use http::header::DATE;
-use http::{Method, StatusCode};
 use url::Url;
 
 use crate::error::OriginError;
-use crate::net::{Ask, Lane, Patience, Paused, Payload};
+use crate::net::{Ask, Patience, Paused};
 use crate::origin::Origin;
 use crate::registry::endpoints::Endpoint;
 
@@ -104,15 +104,8 @@ impl Diagnosis<'_> {
     pub async fn ping(&self, place: &Place) -> Result<Pong, OriginError> {
         let transport = &self.origin.fetcher.transport;
         let mut patience = Patience::new(self.origin.retry.clone(), transport.timeouts.no_progress.get());
-        let ask = Ask {
-            if_paused: Paused::Leave,
-            lane: Lane::Quick,
-            client: &place.endpoint.client,
-            method: Method::GET,
-            url: &place.url,
-            headers: place.endpoint.headers.clone(),
-            body: Payload::NONE,
-        };
+        let headers = place.endpoint.headers.clone();
+        let ask = Ask { if_paused: Paused::Leave, headers, ..Ask::get(&place.endpoint.client, &place.url) };
         let reply = transport.send(ask, &mut patience).await?;
         let date = reply.headers.get(DATE).and_then(|date| date.to_str().ok()).map(str::to_owned);
         Ok(Pong { status: reply.status, date })
@@ -134,7 +127,7 @@ impl Diagnosis<'_> {
                 .map(|proxy| proxy.name.clone()),
             mirror_of: endpoint.mirror_of.iter().cloned().collect(),
             ca_file: endpoint.ca_file.clone(),
-            credentials: self.origin.fetcher.tokens.credentials_source(&endpoint.name).await,
+            credentials: self.origin.fetcher.tokens.store().source(&endpoint.name).await,
         }
     }
 }

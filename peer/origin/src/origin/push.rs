@@ -120,9 +120,7 @@ impl Publisher<'_> {
         patience: &mut Patience,
     ) -> Result<Option<HeaderValue>, OriginError> {
         let (client, url) = (&target.endpoint.client, &target.endpoint.url_below("", None));
-        let (if_paused, lane, headers) = (Paused::Wait, Lane::Quick, HeaderMap::new());
-        let ask = Ask { if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE };
-        let reply = self.origin.fetcher.transport.send(ask, patience).await?;
+        let reply = self.origin.fetcher.transport.send(Ask::get(client, url), patience).await?;
         let _ = reply.body.read_document(MAX_ANSWER_BYTES, patience).await;
         let Some(Challenge::Bearer(bearer)) = Challenge::choose(&reply.headers) else { return Ok(None) };
         let challenge = Challenge::Bearer(Bearer { scope: Some(scope), ..bearer });

@@ -99,15 +99,10 @@ impl CredentialStore {
         };
         match DockerFile::parse(&text, path) {
             Err(error) => error.to_string(),
-            Ok(file) => match (file.helper(registry).and_then(HelperName::new), file.entry(registry)) {
-                (Some(_), _) => {
-                    format!(
-                        "docker-credential-{}, named in {shown}",
-                        file.helper(registry).unwrap_or_default()
-                    )
-                }
-                (None, Some(_)) => format!("{shown}"),
-                (None, None) => format!("none ({shown} has no entry for it)"),
+            Ok(file) => match file.helper(registry).filter(|name| HelperName::new(name).is_some()) {
+                Some(name) => format!("docker-credential-{name}, named in {shown}"),
+                None if file.entry(registry).is_some() => format!("{shown}"),
+                None => format!("none ({shown} has no entry for it)"),
             },
         }
     }
@@ -244,8 +239,7 @@ impl AuthEntry {
 /// The value for a registry, by its very name first, then by the host of a key that is a URL.
 fn find<'a, V>(map: &'a BTreeMap<String, V>, registry: &str) -> Option<&'a V> {
     let names: &[&str] = if is_hub(registry) { &HUB_HOSTS } else { &[registry] };
-    let exact = if is_hub(registry) { HUB_SERVER } else { registry };
-    map.get(exact).or_else(|| {
+    map.get(server_name(registry)).or_else(|| {
         names
             .iter()
             .find_map(|name| map.iter().find(|(key, _)| host_of(key).eq_ignore_ascii_case(name)))

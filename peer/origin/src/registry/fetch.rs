@@ -288,13 +288,7 @@ impl Fetcher {
             return Ok(brought.unwrap_or(PullAccess::Own));
         }
         let (first, speaker, ask) = self.head_or_get(target, object, None, patience).await?;
-        let challenge = match speaker {
-            Speaker::Registry if first.status == StatusCode::UNAUTHORIZED => {
-                Challenge::choose(&first.headers)
-            }
-            _ => None,
-        };
-        let Some(challenge) = challenge else {
+        let Some(challenge) = self.way_in(target, &first, speaker, None).await? else {
             accept(target, first, speaker, ask, patience).await?;
             return Ok(PullAccess::Own);
         };

@@ -24,7 +24,7 @@ mod pull_login;
 mod service;
 
 use pull_login::{PullLogin, REFUSAL_LIFE};
-use service::{basic, fetch_token, token_request};
+use service::basic;
 
 /// Repositories whose tokens are kept.
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
@@ -297,11 +297,6 @@ impl Tokens {
         known
     }
 
-    /// The source of the credentials for a registry, described for people.
-    pub async fn credentials_source(&self, registry: &str) -> String {
-        self.store.source(registry).await
-    }
-
     /// True when anybody is logged in to the registry here.
     pub async fn has_login(&self, target: Target<'_>) -> Result<bool, OriginError> {
         Ok(self.credentials(target).await?.is_some())
@@ -317,7 +312,17 @@ impl Tokens {
         loop {
             let used_pull_login = self.uses_pull_login(target);
             let credentials = self.credentials(target).await?;
-            let access = self.exchange_with(target, challenge, credentials.clone(), patience).await;
+            let token = match (challenge, &credentials) {
+                (_, None) => return Ok(PullAccess::Own),
+                (_, Some(Login::Authorization(header))) => Ok(PullToken::new(header, MAX_LIFE)),
+                (Challenge::Basic, Some(_)) => Ok(None),
+                (Challenge::Bearer(bearer), Some(login)) => {
+                    let bearer = Bearer { scope: None, ..bearer.clone() };
+                    let issued = self.fetch_token(target, &bearer, Some(login), patience).await;
+                    issued.map(|issued| PullToken::issued_for(issued, login))
+                }
+            };
+            let access = token.map(|token| token.map_or(PullAccess::Password, PullAccess::Token));
             if !access.as_ref().is_err_and(refuses_login) {
                 return access;
             }
@@ -326,26 +331,6 @@ impl Tokens {
                 return access;
             }
         }
-    }
-
-    async fn exchange_with(
-        &self,
-        target: Target<'_>,
-        challenge: &Challenge,
-        credentials: Option<Login>,
-        patience: &mut Patience,
-    ) -> Result<PullAccess, OriginError> {
-        let token = match (challenge, credentials) {
-            (_, None) => return Ok(PullAccess::Own),
-            (_, Some(Login::Authorization(header))) => PullToken::new(&header, MAX_LIFE),
-            (Challenge::Basic, Some(_)) => None,
-            (Challenge::Bearer(bearer), Some(login)) => {
-                let bearer = Bearer { scope: None, ..bearer.clone() };
-                let request = token_request(target, &bearer, Some(login.clone()), self.own_headers(target))?;
-                PullToken::issued_for(fetch_token(&self.transport, target, request, patience).await?, &login)
-            }
-        };
-        Ok(token.map_or(PullAccess::Password, PullAccess::Token))
     }
 
     /// The headers that are always sent to the host and to its token service; none when a visitor asks.
@@ -397,8 +382,7 @@ impl Tokens {
             }
             (Challenge::Basic, _) => Err(refused(target)),
             (Challenge::Bearer(bearer), credentials) => {
-                let request = token_request(target, bearer, credentials, self.own_headers(target))?;
-                fetch_token(&self.transport, target, request, patience).await
+                self.fetch_token(target, bearer, credentials.as_ref(), patience).await
             }
         }
     }

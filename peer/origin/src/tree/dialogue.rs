@@ -26,7 +26,6 @@ pub(crate) trait Dialogue: Send + Sync {
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        unclear: TreeFault,
     ) -> Result<Box<dyn TreeRead>, OriginError>;
 
     async fn list(&self, unclear: TreeFault) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError>;
@@ -73,7 +72,7 @@ impl<D: Dialogue> TreePath for TimedDialogue<D> {
         range: Range<u64>,
         patience: &mut Patience,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        self.hold(patience, self.dialogue.retrieve(version, range, TreeFault::Passing)).await
+        self.hold(patience, self.dialogue.retrieve(version, range)).await
     }
 
     async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {

@@ -183,9 +183,8 @@ impl Dialogue for FtpPath {
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        unclear: TreeFault,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        let mut control = self.log_in(unclear).await?;
+        let mut control = self.log_in(TreeFault::Passing).await?;
         expect_version(&self.url, &self.version_at(&mut control).await?, version)?;
         control.choose_mode().await?;
         let (path, failed) = (text(&self.url, &self.path())?, |error| failure(&self.url, "RETR", error));

@@ -128,9 +128,8 @@ impl Dialogue for SftpPath {
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        unclear: TreeFault,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        let session = Arc::new(self.session(unclear).await?);
+        let session = Arc::new(self.session(TreeFault::Passing).await?);
         let (handle, found) = self.open(&session).await?;
         expect_version(&self.url, &found, version)?;
         let end = range.end;

@@ -51,11 +51,6 @@ impl TreeProtocol {
         matches!(self, Self::Disk | Self::WebHdfs(_))
     }
 
-    /// True where a version is only a date and a length, which a changed file can keep.
-    pub(crate) fn is_dated(self) -> bool {
-        !matches!(self, Self::Disk | Self::WebHdfs(_))
-    }
-
     fn usual_port(self) -> u16 {
         match self {
             Self::Disk => 0,

@@ -13,8 +13,7 @@ use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
 use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
 use crate::net::{
-    Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, Transport, Want, digits, is_signed,
-    retry_after,
+    Ask, Body, HttpClient, Lane, Patience, Paused, Reply, Transport, Want, digits, is_signed, retry_after,
 };
 use crate::read::resume::Retry;
 use crate::web::identity::{FileHead, is_encoded, meant};
@@ -255,15 +254,9 @@ impl FileClient {
             headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
             headers.extend(part.headers());
             hop.cookies.send(&hop.url, &mut headers);
-            let ask = Ask {
-                if_paused: self.if_paused,
-                lane: lane(part, is_storage, patience),
-                client: &self.client,
-                method: part.method(),
-                url: &hop.url,
-                headers,
-                body: Payload::NONE,
-            };
+            let (if_paused, lane) = (self.if_paused, lane(part, is_storage, patience));
+            let method = part.method();
+            let ask = Ask { if_paused, lane, method, headers, ..Ask::get(&self.client, &hop.url) };
             let reply = self.transport.send(ask, patience).await?;
             hop.is_hub |= reply.headers.contains_key("x-repo-commit");
             if !is_redirect(reply.status) {
@@ -364,20 +357,15 @@ impl FileReply {
 
     pub fn refusal(self) -> OriginError {
         let Self { host, status, headers, hop: Hop { url, speaker, .. }, lacks_headers, .. } = self;
-        let (retry_after, detail) = (retry_after(&headers), Detail::default());
+        let is_withheld = lacks_headers && matches!(status.as_u16(), 401 | 403);
+        let detail = if is_withheld { Detail(WITHHELD.to_owned()) } else { Detail::default() };
+        let retry_after = retry_after(&headers);
         match status.as_u16() {
             // What a signed URL led to is asked for anew with the first one.
             _ if speaker == Speaker::Registry && refuses_access(status, url.as_str()) => {
                 OriginError::NoAccess { host, status }
             }
             404 | 410 if speaker == Speaker::Registry => OriginError::NoFile { host, status },
-            401 | 403 if lacks_headers => OriginError::Refused {
-                host,
-                speaker,
-                status,
-                retry_after,
-                detail: Detail(WITHHELD.to_owned()),
-            },
             429 => OriginError::FileRateLimited { host, retry_after },
             _ => OriginError::Refused { host, speaker, status, retry_after, detail },
         }

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderValue, Method};
 use serde::Deserialize;
 use url::{Url, form_urlencoded};
 
-use super::Target;
+use super::{Target, Tokens};
 use crate::error::{OriginError, ProtocolFault, Speaker};
-use crate::net::{Ask, Lane, MAX_RECORD_BYTES, Patience, Payload, Transport, host_and_port};
+use crate::net::{Ask, MAX_RECORD_BYTES, Patience, Payload, host_and_port};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::Bearer;
 use crate::registry::credentials::Login;
@@ -23,41 +22,51 @@ use crate::registry::refusal::refusal;
 const DEFAULT_LIFE: Duration = Duration::from_secs(60);
 const CLIENT_ID: &str = "d7y";
 
-pub(super) struct TokenRequest {
-    method: Method,
-    url: Url,
-    headers: HeaderMap,
-    body: Bytes,
-}
-
-/// GET with the scope and, where there are any, user and password (distribution specification, token authentication),
-/// or POST with an identity token (the same, OAuth2).
-pub(super) fn token_request(
-    target: Target<'_>,
-    bearer: &Bearer,
-    credentials: Option<Login>,
-    mut headers: HeaderMap,
-) -> Result<TokenRequest, OriginError> {
-    let mut url = realm(target.endpoint, &bearer.realm)?;
-    let own_scope = target.pull_scope();
-    let scope = bearer.scope.as_deref().unwrap_or(&own_scope);
-    let service = bearer.service.as_deref();
-    if let Some(Login::IdentityToken(token)) = credentials {
-        let mut form = form_urlencoded::Serializer::new(String::new());
-        form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", &token);
-        form.append_pair("client_id", CLIENT_ID).append_pair("scope", scope);
-        form.append_pair("service", service.unwrap_or_default());
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-        return Ok(TokenRequest { method: Method::POST, url, headers, body: form.finish().into() });
+impl Tokens {
+    /// GET with the scope and, where there are any, user and password (distribution specification, token authentication),
+    /// or POST with an identity token (the same, OAuth2).
+    pub(super) async fn fetch_token(
+        &self,
+        target: Target<'_>,
+        bearer: &Bearer,
+        credentials: Option<&Login>,
+        patience: &mut Patience,
+    ) -> Result<Authorization, OriginError> {
+        let mut url = realm(target.endpoint, &bearer.realm)?;
+        let mut headers = self.own_headers(target);
+        let scope = bearer.scope.clone().unwrap_or_else(|| target.pull_scope());
+        let service = bearer.service.as_deref();
+        let (method, body) = if let Some(Login::IdentityToken(token)) = credentials {
+            let mut form = form_urlencoded::Serializer::new(String::new());
+            form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", token);
+            form.append_pair("client_id", CLIENT_ID).append_pair("scope", &scope);
+            form.append_pair("service", service.unwrap_or_default());
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+            (Method::POST, Payload::Held(form.finish().into()))
+        } else {
+            let mut query = url.query_pairs_mut();
+            query.extend_pairs(service.map(|service| ("service", service)));
+            query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
+            (Method::GET, Payload::NONE)
+        };
+        if let Some(Login::Password { user, password }) = credentials {
+            headers.insert(AUTHORIZATION, basic(user, password));
+        }
+        let unusable = || OriginError::Protocol { host: host_and_port(&url), fault: ProtocolFault::Token };
+        let if_paused = target.endpoint.if_paused();
+        let ask = Ask { if_paused, method, headers, body, ..Ask::get(&target.endpoint.client, &url) };
+        let reply = self.transport.send(ask, patience).await?;
+        if !reply.status.is_success() {
+            return Err(refusal(target, Speaker::TokenService, reply, patience).await);
+        }
+        let body = reply.body.read_document(MAX_RECORD_BYTES, patience).await.map_err(|_| unusable())?;
+        let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
+        // As in containerd, `access_token` wins, and an empty field counts as absent.
+        let mut tokens = [answer.access_token, answer.token].into_iter().flatten();
+        let token = tokens.find(|token| !token.is_empty()).ok_or_else(unusable)?;
+        let header = sensitive(&format!("Bearer {token}")).ok_or_else(unusable)?;
+        Ok(Authorization::new(header, life(answer.expires_in)))
     }
-    let mut query = url.query_pairs_mut();
-    query.extend_pairs(service.map(|service| ("service", service)));
-    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
-    drop(query);
-    if let Some(Login::Password { user, password }) = credentials {
-        headers.insert(AUTHORIZATION, basic(&user, &password));
-    }
-    Ok(TokenRequest { method: Method::GET, url, headers, body: Bytes::new() })
 }
 
 /// The token service sees the user's password: over HTTPS whenever the registry is.
@@ -77,36 +86,6 @@ struct TokenAnswer {
     token: Option<String>,
     access_token: Option<String>,
     expires_in: Option<i64>,
-}
-
-pub(super) async fn fetch_token(
-    transport: &Transport,
-    target: Target<'_>,
-    request: TokenRequest,
-    patience: &mut Patience,
-) -> Result<Authorization, OriginError> {
-    let unusable =
-        || OriginError::Protocol { host: host_and_port(&request.url), fault: ProtocolFault::Token };
-    let ask = Ask {
-        if_paused: target.endpoint.if_paused(),
-        lane: Lane::Quick,
-        client: &target.endpoint.client,
-        method: request.method,
-        url: &request.url,
-        headers: request.headers,
-        body: Payload::Held(request.body),
-    };
-    let reply = transport.send(ask, patience).await?;
-    if !reply.status.is_success() {
-        return Err(refusal(target, Speaker::TokenService, reply, patience).await);
-    }
-    let body = reply.body.read_document(MAX_RECORD_BYTES, patience).await.map_err(|_| unusable())?;
-    let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
-    // As in containerd, `access_token` wins, and an empty field counts as absent.
-    let mut tokens = [answer.access_token, answer.token].into_iter().flatten();
-    let token = tokens.find(|token| !token.is_empty()).ok_or_else(unusable)?;
-    let header = sensitive(&format!("Bearer {token}")).ok_or_else(unusable)?;
-    Ok(Authorization::new(header, life(answer.expires_in)))
 }
 
 /// A token is renewed a tenth of its life before the end.
