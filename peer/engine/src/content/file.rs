@@ -108,7 +108,13 @@ impl OriginReads {
             let has_ranges = reply == 1 && !Snapshot::is_document(file);
             let early = has_ranges.then(|| self.early_from_origin(&staging, file, access)).flatten();
             reporter.fetches_early(early.clone());
-            let ranges = RangeUse { connections: (reply > 1).then_some(1), fetched: early.map(|it| it as _) };
+            let followed = reporter.clone();
+            let ranges = RangeUse {
+                connections: (reply > 1).then_some(1),
+                fetched: early.map(|it| it as _),
+                // Pieces become ready in bursts, so a follower's own trials would show no gain.
+                on_width: Some(Box::new(move |width| followed.receives_over(width))),
+            };
             let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes, ranges)).await?;
             let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
             let read = self.pump(content.task(), stream, &reporter.meter, move |body| {

@@ -49,7 +49,7 @@ pub struct Progress {
     pub relay: Arc<Mutex<Relay>>,
     /// The address of the peer that this one was last lined up behind.
     pub(crate) placed_behind: Option<Arc<str>>,
-    /// The connections that this peer needs to receive the pieces from a parent, or 0. Its followers begin with as many.
+    /// The connections that this peer needs to receive the pieces from a parent or from storage, or 0. Its followers begin with as many.
     pub width: u32,
     /// Of a file: by whose word its first so many pieces are proven. All of them, for who follows far behind.
     pub seals: Arc<Mutex<BTreeMap<u32, Seal>>>,

@@ -83,7 +83,7 @@ impl RangedBlob {
         lent_url: Option<Url>,
     ) -> Result<Self, OriginError> {
         let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        let ranges = RangeUse { connections, fetched: None };
+        let ranges = RangeUse { connections, ..RangeUse::default() };
         let first_end = ranges.first_range(offset, layer.size).map(|range| range.end);
         let (forces_ranges, takes_slot) = (connections > Some(1), lent_url.is_none());
         let start = Start { offset, first_end, forces_ranges, takes_slot, image: origin.image, lent_url };

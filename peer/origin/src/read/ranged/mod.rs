@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use d7y_memory::Reserved;
+use d7y_width::{JOINED_PER_PARENT, Limits};
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
@@ -44,6 +45,8 @@ pub struct RangeUse {
     /// A fixed number of connections. By default there are as many as raise the rate.
     pub connections: Option<usize>,
     pub fetched: Option<Arc<dyn Fetched>>,
+    /// Receives the connections with which another peer can follow the download, whenever ranges are planned.
+    pub on_width: Option<Box<dyn Fn(u32) + Send + Sync>>,
 }
 
 /// Each begins where the range does, and is not empty.
@@ -90,7 +93,7 @@ pub(crate) struct Ranged<R> {
     first_due: (u64, Instant),
     /// Consecutive, from the position on.
     ranges: VecDeque<Section>,
-    fetched: Option<Arc<dyn Fetched>>,
+    used: RangeUse,
 }
 
 /// A range that is being downloaded, or waits in memory.
@@ -122,7 +125,7 @@ pub(crate) fn may_refuse_range(status: StatusCode) -> bool {
 
 impl<R: Response> Ranged<R> {
     /// Reads on from `first`, which is connected. `size` matters only if that is a first range.
-    pub fn download(first: R, size: u64, RangeUse { connections, fetched }: RangeUse) -> BodyStream {
+    pub fn download(first: R, size: u64, used: RangeUse) -> BodyStream {
         let Some((host, end)) = first.first_range() else {
             let next = async |mut it: Box<R>| Ok(it.read().await?.map(|part| (part, it)));
             return stream::try_unfold(Box::new(first), next).boxed();
@@ -133,9 +136,9 @@ impl<R: Response> Ranged<R> {
             size,
             rest: first.fork(position..size, Fork::Rest),
             ranges: [Section::start(first, Run::Missing { end }, host.clone())].into(),
-            share: Some(Share::new(host, connections, size - position)),
+            share: Some(Share::new(host, used.connections, size - position)),
             first_due: (end, Instant::now() + RANGE_TIME),
-            fetched,
+            used,
         };
         let next = async |mut it: Box<Self>| Ok(it.next().await?.map(|part| (part, it)));
         stream::try_unfold(Box::new(ranged), next).boxed()
@@ -204,6 +207,9 @@ impl<R: Response> Ranged<R> {
     fn request_ranges(&mut self) {
         let is_retrying = self.ranges.front().is_some_and(|first| first.is_retry);
         let Some(plan) = self.share.as_ref().filter(|_| !is_retrying).map(Share::plan) else { return };
+        if let Some(report) = &self.used.on_width {
+            report((plan.connections * JOINED_PER_PARENT / Limits::ORIGIN.most) as u32);
+        }
         let running = self.ranges.iter().filter(|range| range.is_running(plan.overlap_bytes)).count();
         for _ in running..plan.connections {
             match self.ranges.iter().position(Section::has_failed) {
@@ -226,7 +232,7 @@ impl<R: Response> Ranged<R> {
         }
         let wanted = start..self.size.min(start + bytes);
         let missing = Run::Missing { end: wanted.end };
-        let run = self.fetched.as_ref().map_or(missing, |fetched| fetched.claim(wanted));
+        let run = self.used.fetched.as_ref().map_or(missing, |fetched| fetched.claim(wanted));
         let (Run::Missing { end } | Run::Fetched { end, .. }) = run;
         let response = self.rest.fork(start..end, Fork::Range);
         self.ranges.push_back(Section::start(response, run, share.host()));

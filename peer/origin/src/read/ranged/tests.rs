@@ -158,7 +158,7 @@ async fn download(case: Case, files: u64, memory: &MemoryBudget) -> (f64, f64, u
             Ok(at + part.len() as u64)
         };
         assert_eq!(
-            Ranged::download(first, size, RangeUse { connections: None, fetched })
+            Ranged::download(first, size, RangeUse { fetched, ..RangeUse::default() })
                 .try_fold(0, check)
                 .await
                 .unwrap(),
