@@ -106,7 +106,7 @@ impl Incoming {
         traffic
     }
 
-    /// Joins at least this many connections while the stream is busy. A relay's own trials begin only when those of the relay before it
+    /// Keeps at least this many connections to all parents together while the stream is busy. A relay's own trials begin only when those of the relay before it
     /// have succeeded, so a line would widen one peer at a time.
     pub fn set_servers_width(&mut self, connections: usize) {
         self.servers_width = connections.min(JOINED_PER_PARENT);

@@ -138,7 +138,7 @@ impl WidthShare {
     }
 
     /// The number of connections to join, if a decision is due. They carry all bulk data, so one alone would gain nothing.
-    /// A busy connection gets at least `least`.
+    /// While this one is busy, all busy connections together get at least `least`. Later transfers begin with that number.
     pub fn decide(&mut self, least: usize) -> Option<usize> {
         let now = Instant::now();
         let elapsed = Some(now - self.decided).filter(|elapsed| *elapsed >= DECIDE_EVERY)?;
@@ -149,9 +149,10 @@ impl WidthShare {
             false => self.busy_until.filter(|until| now < *until),
         };
         self.set_busy(until);
-        let BusyParents { busy, began, .. } = &*self.width().0;
-        let share =
-            self.width().0.width.lock().divide(busy.load(Ordering::Relaxed), began.elapsed()).max(least);
+        let BusyParents { busy, began, width, .. } = &*self.width().0;
+        let mut width = width.lock();
+        width.raise_to(until.map_or(0, |_| least), began.elapsed());
+        let share = width.divide(busy.load(Ordering::Relaxed), began.elapsed());
         Some(if until.is_some() && share > 1 { share } else { 0 })
     }
 

@@ -226,6 +226,15 @@ impl Width {
         self.connections.div_ceil(parents).min(JOINED_PER_PARENT)
     }
 
+    /// Takes over a number of connections that the sender has found necessary. A trial in progress ends without a result.
+    pub fn raise_to(&mut self, connections: usize, now: Duration) {
+        if connections > self.connections {
+            let (until, bytes_per_second) = (now + REST.0, self.last.bytes_per_second);
+            self.phase = Phase::Resting { since: now, until, bytes_per_second, next: Direction::Wider };
+            self.connections = connections;
+        }
+    }
+
     /// Sets the time that the other side takes to answer a request.
     pub fn set_response_time(&mut self, time: Duration) {
         self.sample_time = (time * 2).clamp(SAMPLE_TIME.0, SAMPLE_TIME.1);

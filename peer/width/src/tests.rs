@@ -134,3 +134,12 @@ fn a_fast_first_moment_does_not_keep_the_connections_few() {
     run.pass(5, network);
     assert!(run.pass(5, network).0 > 150.0);
 }
+
+#[test]
+fn a_senders_width_is_shared_and_outlasts_its_transfers() {
+    let (mut width, now) = (Width::new(Limits::PARENTS), Duration::ZERO);
+    width.raise_to(10, now);
+    assert_eq!([8, 2, 1].map(|transfers| width.divide(transfers, now)), [2, 5, 10]);
+    width.raise_to(4, now);
+    assert_eq!(width.connections(), 10);
+}

@@ -15,7 +15,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use d7y_memory::Reserved;
-use d7y_width::{JOINED_PER_PARENT, Limits};
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
@@ -45,7 +44,7 @@ pub struct RangeUse {
     /// A fixed number of connections. By default there are as many as raise the rate.
     pub connections: Option<usize>,
     pub fetched: Option<Arc<dyn Fetched>>,
-    /// Receives the connections with which another peer can follow the download, whenever ranges are planned.
+    /// Receives the connections with which another peer can follow all downloads from the host, whenever ranges are planned.
     pub on_width: Option<Box<dyn Fn(u32) + Send + Sync>>,
 }
 
@@ -208,7 +207,7 @@ impl<R: Response> Ranged<R> {
         let is_retrying = self.ranges.front().is_some_and(|first| first.is_retry);
         let Some(plan) = self.share.as_ref().filter(|_| !is_retrying).map(Share::plan) else { return };
         if let Some(report) = &self.used.on_width {
-            report((plan.connections * JOINED_PER_PARENT / Limits::ORIGIN.most) as u32);
+            report(plan.followers_width);
         }
         let running = self.ranges.iter().filter(|range| range.is_running(plan.overlap_bytes)).count();
         for _ in running..plan.connections {

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_width::{JOINED_PER_PARENT, Limits};
+
 use crate::net::{Host, Measured};
 
 /// The length of a range while the rate of a connection is not known.
@@ -31,6 +33,8 @@ pub(super) struct Share {
 /// The ranges that a download may have now.
 pub(super) struct Plan {
     pub connections: usize,
+    /// The host's connections, scaled from the most that an origin gets to the most that a peer gets.
+    pub followers_width: u32,
     /// The next range is requested when one has this much left, so that the link stays in use while it waits for its response.
     pub overlap_bytes: u64,
     /// The least length of a range, and the length while they end evenly.
@@ -62,6 +66,7 @@ impl Share {
             downloads,
             content_bytes,
         } = self.host.width.measured();
+        let followers_width = (connections * JOINED_PER_PARENT / Limits::ORIGIN.most) as u32;
         let [connections, next] =
             [connections, next_connections].map(|all| self.fixed.unwrap_or(all.div_ceil(downloads)) as u64);
         let (sharers, memory_bytes) =
@@ -81,6 +86,7 @@ impl Share {
         let overlap_bytes = overlap_rate.map_or(0, |_| bytes_in(response_time).min(short_bytes));
         Plan {
             connections: connections as usize,
+            followers_width,
             overlap_bytes,
             short_bytes,
             usual_bytes,
