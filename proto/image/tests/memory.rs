@@ -28,10 +28,10 @@ fn within(most_bytes: u64) -> BuildOptions {
 }
 
 fn zstd_frame(data: &[u8], window_log: u32) -> Vec<u8> {
-    let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
-    encoder.window_log(window_log).unwrap();
-    encoder.write_all(data).unwrap();
-    encoder.finish().unwrap()
+    let mut encoder = zstd::Encoder::new(Vec::new(), 1).expect("it writes to memory");
+    encoder.window_log(window_log).expect("it writes to memory");
+    encoder.write_all(data).expect("it writes to memory");
+    encoder.finish().expect("it writes to memory")
 }
 
 #[test]
