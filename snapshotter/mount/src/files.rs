@@ -7,6 +7,7 @@
 mod ahead;
 mod copy;
 mod last_read;
+mod liveness;
 mod locate;
 mod opens;
 mod order;
@@ -42,9 +43,9 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::ahead::ReadAhead;
+use self::liveness::{Late, Liveness};
 use self::opens::Reads;
 use self::order::Order;
-use self::peer::{Late, Liveness};
 use self::rationing::Rationing;
 use self::requested::Requested;
 use self::volume::{Arrival, Volume};
