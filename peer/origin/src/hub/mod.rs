@@ -295,7 +295,7 @@ fn file_of(
         _ => return None,
     };
     let sent_bytes = version.bytes.filter(|_| !is_encoded(said));
-    version.bytes = sent_bytes.or_else(|| said.get("x-linked-size")?.to_str().ok()?.parse().ok());
+    version.bytes = said.get("x-linked-size").and_then(|it| it.to_str().ok()?.parse().ok()).or(sent_bytes);
     version.bytes.filter(|bytes| *bytes > 0)?;
     let file = FileRef { digest, is_private: access.has_headers(), ..FileRef::new(url.into(), version) };
     Some(HubFile { file, access, commit, entity_tag, xet_hash })

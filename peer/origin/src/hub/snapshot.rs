@@ -315,9 +315,9 @@ impl Hub {
         // A gated repository shows its listing and its README to everybody.
         let url = name.file_url(self.root(), &name.revision, largest.path);
         let is_readable = match self.resolve(url, token, largest.digest).await? {
-            Resolved::File(it) => {
-                (it.file.digest, it.file.version.bytes) == (largest.digest, Some(largest.bytes))
-            }
+            // A truncated file keeps its digest, so that it fails its verification.
+            Resolved::File(it) if largest.digest.is_some() => it.file.digest == largest.digest,
+            Resolved::File(it) => it.file.digest.is_none() && it.file.version.bytes == Some(largest.bytes),
             Resolved::Other(answer) => self.check_outage(&answer).map(|()| false)?,
         };
         Ok(is_readable.then_some((name, SnapshotDocument { description, entries })))

@@ -186,9 +186,10 @@ impl FileHead {
             return false;
         }
         // The reader counts the bytes of a response without a length. That comes too late for a range, so it must be no sign-in page.
+        let has_hash = is_object_tag(text(&self.headers, ETAG).trim_start_matches("W/"));
         let is_file = self.headers.contains_key("x-repo-commit")
             || self.is_signed
-            || ((self.has_object_tag() || self.is_hub) && !self.is_html());
+            || ((has_hash || self.is_hub) && !self.is_html());
         let has_length =
             found.bytes.is_some() || (is_file && wanted.bytes.is_some() && !is_encoded(&self.headers));
         if !wanted.is_named() {

@@ -33,7 +33,7 @@ pub(crate) struct WebRead {
     patience: Patience,
     /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
     is_open_ended: bool,
-    /// The position at which a complete response of a hub has last ended too early.
+    /// The position at which a complete response of a hub or storage has last ended too early.
     ended_at: Option<u64>,
     was_refused: bool,
 }
@@ -52,7 +52,7 @@ pub(crate) struct Connected {
     /// Bytes left before the position, from an origin that ignores ranges.
     skip: u64,
     coding: Option<Box<Gunzip>>,
-    is_whole_at_hub: bool,
+    is_whole_object: bool,
 }
 
 impl WebRead {
@@ -187,12 +187,12 @@ impl Protocol for WebRead {
                 self.end = version.bytes.or(self.end);
             }
         }
-        let is_whole_at_hub = reply.is_hub() && !reply.head.is_part();
-        Ok(Some(Connected { body: reply.body, skip, coding, is_whole_at_hub }))
+        let is_whole_object = (reply.is_hub() || is_signed(reply.url().as_str())) && !reply.head.is_part();
+        Ok(Some(Connected { body: reply.body, skip, coding, is_whole_object }))
     }
 
     async fn read(&mut self, connection: &mut Connected) -> Result<Option<Bytes>, OriginError> {
-        let Connected { body, skip, coding, is_whole_at_hub } = connection;
+        let Connected { body, skip, coding, is_whole_object } = connection;
         let (size, received) = (self.version.bytes, self.position);
         let expected = size.unwrap_or_default();
         while !self.is_at_end() {
@@ -200,7 +200,7 @@ impl Protocol for WebRead {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) if size.map_or(!self.is_open_ended, |size| size == received) => break,
                 // A proxy may end one response early. Two that end at the same byte state another length, as a Content-Length would.
-                Ok(None) if *is_whole_at_hub && *skip == 0 && self.ended_at == Some(received) => {
+                Ok(None) if *is_whole_object && *skip == 0 && self.ended_at == Some(received) => {
                     return Err(OriginError::Changed { host: self.host() });
                 }
                 Ok(None) => {
