@@ -93,7 +93,9 @@ impl Section {
             }
             Self::OneNode => "cloud --rows aria2,get-new,get-seeded,mount-new,mount-seeded --shard-mib 128",
             Self::Files => "fast --mib 512 --networks tls",
-            Self::SmallFiles => "fast --mib 0 --files 10000 --networks tls",
+            Self::SmallFiles => {
+                "fast --mib 0 --files 10000 --ways get,mount,proxy,mirror,hub,s3 --networks tls"
+            }
             Self::Memory => "idle --settle 10",
         };
         command.to_owned()
