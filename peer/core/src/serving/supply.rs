@@ -26,7 +26,7 @@ pub enum Word {
 }
 
 impl Signs {
-    /// The word for somebody who has waited for so long, and waits no longer than `within`.
+    /// Decides whether a pull can rely on the layer. The pull has `waited` so far, and waits at most `within`.
     ///
     /// Only a layer's own bytes end the wait early. At its end, a layer that still waits for its turn is accepted, because containerd
     /// would otherwise download it a second time. `neighbours_come` says whether other layers of its repository are arriving.
@@ -60,16 +60,16 @@ mod tests {
         let queued = |refusals| Signs { is_queued: true, ..refused(refusals) };
         let later = |seconds| Word::Later(Duration::from_secs(seconds));
         for (what, word, expected) in [
-            ("somebody sends it", word(Signs { supplied: true, ..refused(5) }, false, 0), Word::Yes),
+            ("its bytes have come", word(Signs { supplied: true, ..refused(5) }, false, 0), Word::Yes),
             ("one refusal may be a peer that restarts", word(refused(1), false, 1), later(14)),
-            ("two are believed", word(refused(2), true, 0), Word::No),
+            ("two end the wait", word(refused(2), true, 0), Word::No),
             ("its neighbours do not end the wait", word(refused(0), true, 1), later(14)),
             ("nor does its place in the queue", word(queued(0), true, 1), later(14)),
             ("another source has queued it", word(queued(2), false, 1), later(14)),
             ("still queued at the end", word(queued(2), false, 15), Word::Yes),
             ("still behind its neighbours at the end", word(refused(0), true, 15), Word::Yes),
             ("not if it was refused", word(refused(1), true, 15), Word::No),
-            ("who works and has nothing to show", word(refused(0), false, 15), Word::No),
+            ("no bytes and no queue at the end", word(refused(0), false, 15), Word::No),
         ] {
             assert_eq!(word, expected, "{what}");
         }
