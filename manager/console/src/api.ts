@@ -26,11 +26,30 @@ export function setSession(next: typeof session) {
 
 /** The manager has not answered at all, or can do nothing now. */
 export class Unreachable extends Error {}
-/** Somebody else has changed it since it had that entity tag. */
-export class Outdated extends Error {}
-const REFUSALS: Record<number, typeof Unreachable> = { 412: Outdated, 502: Unreachable, 503: Unreachable, 504: Unreachable };
+/** The manager refused the request, and would refuse it again. `field` is the dotted key of the value that it rejected. */
+export class Refused extends Error {
+  constructor(
+    message: string,
+    readonly status: number,
+    readonly field?: string,
+  ) {
+    super(message);
+  }
+}
+export const isRefusal = (error: unknown, status: number) => error instanceof Refused && error.status === status;
 
-type Answer<T> = { data: T; total: number; etag?: string };
+function failure(status: number, { message, field }: { message: string; field?: string }) {
+  if (status >= 502 && status <= 504) return new Unreachable(message);
+  return status >= 500 || status === 408 || status === 429 ? new Error(message) : new Refused(message, status, field);
+}
+
+/** JSON would turn NaN into null, which often means "no limit". */
+function finite(key: string, value: unknown) {
+  if (typeof value === "number" && !Number.isFinite(value)) throw new Refused(t("Enter a number."), 400, key);
+  return value;
+}
+
+export type Answer<T> = { data: T; total: number; etag?: string };
 
 export async function request<T>(method: string, path: string, body?: unknown, etag?: string): Promise<Answer<T>> {
   const headers = { "X-CSRF-Token": session?.csrf_token ?? "none", "Content-Type": "application/json" };
@@ -38,14 +57,14 @@ export async function request<T>(method: string, path: string, body?: unknown, e
   const answer = await fetch(`/api/v1/${path}`, {
     method,
     headers: etag ? { ...headers, "If-Match": etag } : headers,
-    body: JSON.stringify(body),
+    body: JSON.stringify(body, finite),
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).catch(unreachable);
   // Another tab may have signed in anew meanwhile.
   if (answer.status === 401 && session && localStorage.getItem(SESSION) === JSON.stringify(session)) setSession(null);
   const text = await answer.text().catch(unreachable);
   const data = answer.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : undefined;
-  if (!answer.ok) throw new (REFUSALS[answer.status] ?? Error)(data?.message ?? `${answer.status} ${text.slice(0, 200)}`);
+  if (!answer.ok) throw failure(answer.status, data?.message ? data : { message: `${answer.status} ${text.slice(0, 200)}` });
   return { data, total: Number(answer.headers.get("X-Total-Count")), etag: answer.headers.get("ETag") ?? undefined };
 }
 
@@ -59,22 +78,26 @@ export async function change<T>(method: string, path: string, body?: unknown, et
 export const query = (values: Record<string, string | number>) =>
   new URLSearchParams(Object.entries(values).flatMap(([key, value]) => (value === "" ? [] : [[key, String(value)]])));
 
-export type Live<T> = Partial<Answer<T>> & { error?: Error };
+/** `last` outlives a failure. It is only for the choices of an open form and for the signed-in user, never for a status. */
+export type Live<T> = Partial<Answer<T>> & { error?: Error; last?: T };
 
 /**
- * Asked again when the manager says so, and every `refreshInterval` while it cannot; with 0 never. Only while the tab is visible; after a
- * failure the last answer stays.
+ * Requested again when the manager says so, and every `refreshInterval` while it cannot; with 0 never. Only while the tab is visible.
+ * There is no `data` while the last request has failed. A refusal is not retried.
  */
 export function useLive<T>(path: string | null, { refreshInterval = REFRESH_MS, ...options }: SWRConfiguration = {}): Live<T> {
-  const [isLive, isWatched] = [useIsLive(), refreshInterval !== 0];
-  useEffect(() => (path && isWatched ? watch(path) : undefined), [path, isWatched]);
+  const isLive = useIsLive();
   const { data, error } = useSWR(path, (path: string) => request<T>("GET", path), {
-    refreshInterval: isLive && isWatched ? LIVE_REFRESH_MS : refreshInterval,
+    refreshInterval: isLive && refreshInterval !== 0 ? LIVE_REFRESH_MS : refreshInterval,
     focusThrottleInterval: 0,
+    shouldRetryOnError: (error) => !(error instanceof Refused),
     onErrorRetry: (_error, _key, _config, again, how) => void setTimeout(again, REFRESH_MS, how),
     ...options,
   });
-  return { ...data, error };
+  // Each forbidden request adds an audit record.
+  const isWatched = refreshInterval !== 0 && !isRefusal(error, 403);
+  useEffect(() => (path && isWatched ? watch(path) : undefined), [path, isWatched]);
+  return { ...(error ? { error } : data), last: data?.data };
 }
 
 /** For what costs a request to a registry. */
@@ -102,17 +125,40 @@ export function usePaged<T>(path: string, filters: Record<string, string> = {}, 
 }
 
 export const useOneself = () => useLive<User & { permissions: string[] }>("user", { refreshInterval: 30_000 });
-export const useUser = () => useOneself().data;
+export const useUser = () => useOneself().last;
 export const useMayMakeClusters = () => [useMay("write clusters"), useUser()?.clusters === null].every(Boolean);
 /** Whether the manager would let the user: `useMay("write jobs")`. What he may not is not asked for, as each refusal has a record. */
 export const useMay = (permission: string) => useUser()?.permissions.includes(permission) ?? false;
+/** Whether the user may stop, change or remove a job, schedule or pin of this owner. */
+export const useMayChange = (userId?: number | null) =>
+  [useMay("write jobs"), [useUser()?.id === userId, useMay("write all-jobs")].some(Boolean)].every(Boolean);
+
+/** The permissions of which a page needs one. The first match applies, and every user may see the other pages. */
+const PAGES: [RegExp, ...string[]][] = [
+  [/^\/clusters\/which/, "read clusters"],
+  [/^\/clusters\/./, "read clusters", "read peers"],
+  [/^\/(peers\/one|images)/, "read tasks"],
+  [/^\/($|clusters|peers)/, "read peers"],
+  [/^\/hosts/, "read hosts"],
+  [/^\/preheats\/new/, "write jobs"],
+  [/^\/preheats/, "read jobs"],
+  [/^\/registries/, "read registry-credentials"],
+  [/^\/users/, "read users"],
+  [/^\/roles/, "read roles"],
+  [/^\/providers/, "read oidc-providers"],
+  [/^\/audit/, "read audits"],
+  [/^\/settings/, "read support"],
+];
+
+export function useMayVisit() {
+  const own = useUser()?.permissions ?? [];
+  return (href: string) => PAGES.find(([page]) => page.test(href))?.some((needed) => own.some((one) => one === needed)) ?? true;
+}
+
 export const useOverview = () => useLive<Overview>(useMay("read peers") ? "live/overview" : null);
 
 /** The failure that the frame tells, once for the whole page. */
-export function useOutage() {
-  const [overview, user] = [useOverview(), useLive("user", { refreshInterval: 30_000 })];
-  return overview.error ?? user.error;
-}
+export const useOutage = () => [useOverview().error, useOneself().error].find(Boolean);
 
 /** Every row of a list. */
 export async function everything<T>(path: string, filters: Record<string, string> = {}): Promise<T[]> {

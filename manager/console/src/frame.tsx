@@ -16,7 +16,7 @@ import {
 } from "@mantine/core";
 import { useDisclosure, useMediaQuery } from "@mantine/hooks";
 import { Link, Redirect, Route, Switch, useLocation } from "wouter";
-import { request, session, setSession, useOneself, useOutage, useOverview } from "./api";
+import { request, session, setSession, useMayVisit, useOutage, useOverview, useUser } from "./api";
 import { useIsLive } from "./events";
 import { language, switchLanguage, t } from "./i18n";
 import { AuditPage } from "./pages/audit";
@@ -31,45 +31,45 @@ import { ProvidersPage } from "./pages/providers";
 import { RegistriesPage } from "./pages/registries";
 import { RolesPage } from "./pages/roles";
 import { SettingsPage } from "./pages/settings";
-import { Form, IN_ROW } from "./parts/forms";
+import { Dialogs, Form, IN_ROW } from "./parts/forms";
 import { Contained, Dot, Note, Page, Section } from "./parts/layout";
 import { ProviderButtons } from "./parts/providers";
 import logo from "./logo.svg";
 
-/** The menu's groups. A link is shown to users who have its permission. */
-const MENU: [heading: string, links: [href: string, label: string, permission: string][]][] = [
+/** The menu's groups. A link is shown to users who may see its page. */
+const MENU: [heading: string, links: [href: string, label: string][]][] = [
   [
     t("Status"),
     [
-      ["/", t("Overview"), "read peers"],
-      ["/clusters", t("Clusters"), "read peers"],
-      ["/peers", t("Peers"), "read peers"],
-      ["/hosts", t("Hosts"), "read hosts"],
+      ["/", t("Overview")],
+      ["/clusters", t("Clusters")],
+      ["/peers", t("Peers")],
+      ["/hosts", t("Hosts")],
     ],
   ],
   [
     t("Content"),
     [
-      ["/images", t("Images and models"), "read tasks"],
-      ["/preheats", t("Preheats"), "read jobs"],
-      ["/registries", t("Registries"), "read registry-credentials"],
+      ["/images", t("Images and models")],
+      ["/preheats", t("Preheats")],
+      ["/registries", t("Registries")],
     ],
   ],
   [
     t("Access"),
     [
-      ["/users", t("Users"), "read users"],
-      ["/roles", t("Roles"), "read roles"],
-      ["/tokens", t("Tokens"), "keep own personal-access-tokens"],
-      ["/providers", t("Providers"), "read oidc-providers"],
-      ["/audit", t("Audit"), "read audits"],
+      ["/users", t("Users")],
+      ["/roles", t("Roles")],
+      ["/tokens", t("Tokens")],
+      ["/providers", t("Providers")],
+      ["/audit", t("Audit")],
     ],
   ],
   [
     t("System"),
     [
-      ["/settings", t("Settings"), "read support"],
-      ["/account", t("Account"), "keep own users"],
+      ["/settings", t("Settings")],
+      ["/account", t("Account")],
     ],
   ],
 ];
@@ -130,26 +130,26 @@ export function SignIn() {
 }
 
 export function Frame() {
-  const [[path], [isOpen, menu], overview, { data: user, error }] = [useLocation(), useDisclosure(), useOverview(), useOneself()];
-  const isNarrow = useMediaQuery("(max-width: 47.99em)");
+  const [[path], [isOpen, menu], overview, user] = [useLocation(), useDisclosure(), useOverview(), useUser()];
+  const [isNarrow, mayVisit, outage] = [useMediaQuery("(max-width: 61.99em)"), useMayVisit(), useOutage()];
   const groups = MENU.map(([heading, all]) => ({
     heading,
-    links: all.filter(([, , permission]) => user?.permissions.includes(permission)),
+    links: all.filter(([href]) => user && mayVisit(href)),
   })).filter(({ links }) => links.length > 0);
   const [home, here] = [groups[0]?.links[0][0] ?? "/", `/${path.split("/")[1]}`];
   const signOut = () => request("DELETE", `sessions/${session?.id}`).finally(() => setSession(null));
-  const trouble = (useOutage() ?? error)?.message ?? overview.data?.problems[0]?.detail;
+  const trouble = outage?.message ?? overview.data?.problems[0]?.detail;
   const isLive = useIsLive();
   return (
     <AppShell
       header={{ height: 56 }}
-      navbar={{ width: 200, breakpoint: "sm", collapsed: { mobile: !isOpen } }}
+      navbar={{ width: 200, breakpoint: "md", collapsed: { mobile: !isOpen } }}
       padding={{ base: "sm", sm: "lg" }}
       transitionDuration={0}
     >
       <AppShell.Header>
         <Group h="100%" px="md" gap="xs" wrap="nowrap">
-          <Burger opened={isOpen} onClick={menu.toggle} hiddenFrom="sm" size="sm" aria-label={t("Menu")} aria-expanded={isOpen} />
+          <Burger opened={isOpen} onClick={menu.toggle} hiddenFrom="md" size="sm" aria-label={t("Menu")} aria-expanded={isOpen} />
           <Brand />
           <Box flex={1} />
           <Preferences />
@@ -188,42 +188,50 @@ export function Frame() {
       <AppShell.Main>
         {trouble && (
           <Alert color="red" mb="md" title={trouble}>
-            {t("This page may be out of date. Containers start without the manager.")}
+            {t("Containers start without the manager.")}
           </Alert>
         )}
         <Contained key={path}>
-          <Switch>
-            {home !== "/" && (
-              <Route path="/">
-                <Redirect to={home} replace />
-              </Route>
-            )}
-            <Route path="/" component={OverviewPage} />
-            <Route path="/clusters" component={ClustersPage} />
-            <Route path="/clusters/which" component={WhichClusterPage} />
-            <Route path="/clusters/:id" component={ClusterPage} />
-            <Route path="/peers" component={PeersPage} />
-            <Route path="/peers/one" component={PeerPage} />
-            <Route path="/hosts" component={HostsPage} />
-            <Route path="/settings" component={SettingsPage} />
-            <Route path="/images" component={ImagesPage} />
-            <Route path="/preheats" component={PreheatsPage} />
-            <Route path="/preheats/new" component={NewPreheatPage} />
-            <Route path="/preheats/:id" component={PreheatPage} />
-            <Route path="/tokens" component={TokensPage} />
-            <Route path="/registries" component={RegistriesPage} />
-            <Route path="/users" component={UsersPage} />
-            <Route path="/users/:id" component={UserPage} />
-            <Route path="/roles" component={RolesPage} />
-            <Route path="/providers" component={ProvidersPage} />
-            <Route path="/audit" component={AuditPage} />
-            <Route path="/account" component={AccountPage} />
-            <Route>
-              <Page title={t("There is no such page")} />
-            </Route>
-          </Switch>
+          <Dialogs>{user ? <Pages home={home} /> : outage && <Page title={t("The console is unavailable")} />}</Dialogs>
         </Contained>
       </AppShell.Main>
     </AppShell>
+  );
+}
+
+/** Matches only ids that the manager can parse. */
+const withId = (page: string) => new RegExp(`^/${page}/(?<id>\\d{1,15})/?$`);
+
+function Pages({ home }: { home: string }) {
+  const [[path], mayVisit] = [useLocation(), useMayVisit()];
+  if (path === "/" && home !== "/") return <Redirect to={home} replace />;
+  if (!mayVisit(path))
+    return <Page title={t("No access")} about={t("Your role does not allow this page. Ask an administrator.")} />;
+  return (
+    <Switch>
+      <Route path="/" component={OverviewPage} />
+      <Route path="/clusters" component={ClustersPage} />
+      <Route path="/clusters/which" component={WhichClusterPage} />
+      <Route<{ id: string }> path={withId("clusters")} component={ClusterPage} />
+      <Route path="/peers" component={PeersPage} />
+      <Route path="/peers/one" component={PeerPage} />
+      <Route path="/hosts" component={HostsPage} />
+      <Route path="/settings" component={SettingsPage} />
+      <Route path="/images" component={ImagesPage} />
+      <Route path="/preheats" component={PreheatsPage} />
+      <Route path="/preheats/new" component={NewPreheatPage} />
+      <Route<{ id: string }> path={withId("preheats")} component={PreheatPage} />
+      <Route path="/tokens" component={TokensPage} />
+      <Route path="/registries" component={RegistriesPage} />
+      <Route path="/users" component={UsersPage} />
+      <Route<{ id: string }> path={withId("users")} component={UserPage} />
+      <Route path="/roles" component={RolesPage} />
+      <Route path="/providers" component={ProvidersPage} />
+      <Route path="/audit" component={AuditPage} />
+      <Route path="/account" component={AccountPage} />
+      <Route>
+        <Page title={t("Page not found")} />
+      </Route>
+    </Switch>
   );
 }

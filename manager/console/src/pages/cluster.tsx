@@ -1,9 +1,9 @@
 import { Button, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { Link, useLocation } from "wouter";
-import { change, query, useMayMakeClusters, useLive, useOverview, useParam } from "../api";
+import { isRefusal, query, useMay, useMayMakeClusters, useLive, useOverview, useParam } from "../api";
 import { t } from "../i18n";
 import { Configuration } from "../parts/configuration";
-import { Ask, Form, QUIET } from "../parts/forms";
+import { Delete, Form, QUIET } from "../parts/forms";
 import { Dot, Loaded, Page, Rows, Section, ToPeer } from "../parts/layout";
 import { Problems } from "../parts/problems";
 import { Dashboard } from "../parts/traffic";
@@ -12,23 +12,27 @@ import type { Cluster, Fit, SeedPeer } from "../types";
 export function ClusterPage({ params }: { params: { id: string } }) {
   const [id, [, navigate], mayWrite] = [Number(params.id), useLocation(), useMayMakeClusters()];
   const path = `clusters/${id}`;
-  const cluster = useLive<Cluster>(path);
-  const live = useOverview().data?.clusters.find((row) => row.id === id);
+  const [mayRead, seesSeeds, seesPeers] = [useMay("read clusters"), useMay("read seed-peers"), useMay("read peers")];
+  const cluster = useLive<Cluster>(mayRead ? path : null);
+  const overview = useOverview();
+  const live = overview.data?.clusters.find((row) => row.id === id);
   const name = cluster.data?.name ?? live?.name ?? params.id;
-  const remove = () => change("DELETE", path, undefined, cluster.etag).then(() => navigate("/"));
+  if (isRefusal(cluster.error, 404) || (!mayRead && overview.data && !live)) return <Page title={t("Page not found")} />;
   return (
     <Page
       title={t("Cluster {0}", name)}
       about={cluster.data?.bio}
       actions={
         <>
-          <Button component={Link} href={`/peers?cluster=${id}`} {...QUIET}>
-            {t("Show peers")}
-          </Button>
+          {seesPeers && (
+            <Button component={Link} href={`/peers?cluster=${id}`} {...QUIET}>
+              {t("Show peers")}
+            </Button>
+          )}
           {mayWrite && cluster.data?.is_default === false && (
-            <Ask verb={t("Delete cluster")} look={QUIET} danger submit={remove}>
+            <Delete path={path} verb={t("Delete cluster")} look={QUIET} onDeleted={() => navigate("/")}>
               <Text>{t("This permanently deletes {0} and its settings. Stop its schedulers and seeds first.", name)}</Text>
-            </Ask>
+            </Delete>
           )}
         </>
       }
@@ -48,11 +52,11 @@ export function ClusterPage({ params }: { params: { id: string } }) {
                 ]}
               />
             </Section>
-            <Seeds cluster={id} />
+            {seesSeeds && <Seeds cluster={id} />}
           </SimpleGrid>
         </>
       )}
-      <Loaded of={cluster}>{(data) => <Configuration path={path} cluster={data} etag={cluster.etag} />}</Loaded>
+      {mayRead && <Configuration path={path} />}
     </Page>
   );
 }

@@ -1,9 +1,10 @@
 import { Button, Checkbox, Group, Paper, SimpleGrid, Text, TextInput } from "@mantine/core";
-import { useState } from "react";
-import { Outdated, change, request, useMay, useLive } from "../api";
+import { useLocalStorage } from "@mantine/hooks";
+import { useLive, useMay, useUser } from "../api";
+import { type Draft, draftOf, same, save } from "../drafts";
 import { t } from "../i18n";
-import { Ask, Difference, QUIET } from "./forms";
-import { Note, Section } from "./layout";
+import { Dialog, DialogForm, Difference, QUIET } from "./forms";
+import { Loaded, Note, Section } from "./layout";
 import { Entries, type EntryField, Lines } from "./lists";
 import type { Cluster, Daemons } from "../types";
 
@@ -41,27 +42,14 @@ const LISTS: Record<string, EntryField[]> = {
   "proxy.block": [],
 };
 
-type Version = { cluster: Cluster; etag?: string };
-type Part = "scopes" | Daemons;
-type Edits = Partial<Omit<Cluster, Part>> & { [P in Part]?: Partial<Cluster[P]> };
-
-function edited(cluster: Cluster, edits: Edits): Cluster {
-  const both = <P extends Part>(part: P) => ({ ...cluster[part], ...edits[part] });
-  return {
-    ...cluster,
-    ...edits,
-    scopes: both("scopes"),
-    peer_cluster_config: both("peer_cluster_config"),
-    scheduler_cluster_config: both("scheduler_cluster_config"),
-  };
-}
-
-function patchOf(cluster: Cluster, edits: Edits) {
+/** Only the values that the user has changed. A daemon's key is unset with null. */
+function patchOf({ base, mine }: Draft<Cluster>) {
+  const changed = <T extends object>(was: T, is: T) =>
+    Object.entries(is).filter(([key, value]) => !same(was[key as keyof T], value));
   const keys = (of: Daemons) =>
-    Object.fromEntries(Object.entries(edits[of] ?? {}).map(([key, value]) => [key, value?.trim() || null]));
+    Object.fromEntries(changed(base[of], mine[of]).map(([key, value]) => [key, value?.trim() || null]));
   return {
-    ...edits,
-    scopes: edits.scopes && edited(cluster, edits).scopes,
+    ...Object.fromEntries(changed(base, mine)),
     peer_cluster_config: keys("peer_cluster_config"),
     scheduler_cluster_config: keys("scheduler_cluster_config"),
   };
@@ -74,33 +62,62 @@ const compared = ({ peer_cluster_config, scheduler_cluster_config, ...rest }: Cl
   schedulers: scheduler_cluster_config,
 });
 
-/** Edits are of the version that was shown at the first one, and are applied to no other that has not been shown. */
-export function Configuration({ path, ...now }: Version & { path: string }) {
-  const [draft, setDraft] = useState<Version & { edits: Edits }>();
-  const { cluster, etag, edits } = draft ?? { ...now, edits: {} as Edits };
-  const [shown, readOnly] = [edited(cluster, edits), !useMay("write clusters")];
-  const edit = (more: Edits) => setDraft({ cluster, etag, edits: { ...edits, ...more } });
-  const scope = (more: Edits["scopes"]) => edit({ scopes: { ...edits.scopes, ...more } });
-  const apply = async () => {
-    try {
-      await change("PATCH", path, patchOf(cluster, edits), etag);
-      setDraft(undefined);
-    } catch (error) {
-      if (!(error instanceof Outdated)) throw error;
-      const theirs = await request<Cluster>("GET", path);
-      setDraft({ cluster: theirs.data, etag: theirs.etag, edits });
-      throw new Error(
-        t(
-          "Another user has changed this cluster. The differences from that version are shown above. Review them and apply again.",
-        ),
-      );
-    }
-  };
+/** The browser stores unapplied changes, so they outlive a link, a closed tab and an outage. */
+const useDraft = (path: string) =>
+  useLocalStorage<Draft<Cluster> | null>({
+    key: `d7y.draft.${useUser()?.id}.${path}`,
+    defaultValue: null,
+    getInitialValueInEffect: false,
+  });
+
+export function Configuration({ path }: { path: string }) {
+  const [{ data, etag, error }, [draft, setDraft, discard]] = [useLive<Cluster>(path), useDraft(path)];
+  return (
+    <>
+      <Loaded of={draft ? { data: draft } : { data: data && draftOf({ data, etag }), error }}>
+        {(shown) => <Inputs shown={shown.mine} edit={(more) => setDraft({ ...shown, mine: { ...shown.mine, ...more } })} />}
+      </Loaded>
+      {draft && (
+        <Paper withBorder shadow="md" p="sm" pos="sticky" bottom={12} style={{ zIndex: 2 }}>
+          <Group justify="end" gap="xs">
+            <Text size="sm" mr="auto">
+              {t("Not applied yet")}
+            </Text>
+            <Button {...QUIET} onClick={discard}>
+              {t("Discard")}
+            </Button>
+            <Dialog label={t("Review changes")}>
+              <Review path={path} />
+            </Dialog>
+          </Group>
+        </Paper>
+      )}
+    </>
+  );
+}
+
+function Review({ path }: { path: string }) {
+  const [draft, setDraft, discard] = useDraft(path);
+  return (
+    draft && (
+      <DialogForm verb={t("Apply")} submit={() => save("PATCH", path, patchOf(draft), draft, setDraft).then(discard)}>
+        <div>
+          <Difference before={compared(draft.base)} after={compared(draft.mine)} />
+        </div>
+        <Note>{t("Daemons apply the change without a restart. A host's own configuration takes precedence.")}</Note>
+      </DialogForm>
+    )
+  );
+}
+
+function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>) => void }) {
+  const readOnly = !useMay("write clusters");
+  const scope = (more: Partial<Cluster["scopes"]>) => edit({ scopes: { ...shown.scopes, ...more } });
   const keysOf = (of: Daemons) => ({
     of,
     readOnly,
     values: shown[of],
-    set: (key: string, value: string) => edit({ [of]: { ...edits[of], [key]: value } }),
+    set: (key: string, value: string) => edit({ [of]: { ...shown[of], [key]: value } }),
   });
   return (
     <>
@@ -108,6 +125,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
         <SimpleGrid cols={{ base: 1, sm: 2 }}>
           <div>
             <TextInput
+              name="bio"
               label={t("Description")}
               readOnly={readOnly}
               value={shown.bio}
@@ -129,6 +147,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
             />
           </div>
           <Lines
+            name="warm_up"
             label={t("Images to download on a new node before it is ready")}
             readOnly={readOnly}
             value={shown.warm_up}
@@ -142,6 +161,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
       >
         <SimpleGrid cols={{ base: 1, sm: 2 }}>
           <Lines
+            name="cidrs"
             label={t("Networks")}
             description={t("Such as {0}", "10.0.0.0/8")}
             readOnly={readOnly}
@@ -149,6 +169,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
             onChange={(cidrs) => scope({ cidrs })}
           />
           <Lines
+            name="hostnames"
             label={t("Host names")}
             description={t("Regular expressions, such as {0}", "^gpu-")}
             readOnly={readOnly}
@@ -156,6 +177,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
             onChange={(hostnames) => scope({ hostnames })}
           />
           <TextInput
+            name="idc"
             label={t("Data centres")}
             description={t("Such as {0}", "fra1|fra2")}
             readOnly={readOnly}
@@ -163,6 +185,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
             onChange={({ target }) => scope({ idc: target.value })}
           />
           <TextInput
+            name="location"
             label={t("Location")}
             description={t("Such as {0}", "eu|de|frankfurt")}
             readOnly={readOnly}
@@ -173,24 +196,6 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
       </Section>
       <Keys title={t("Settings of peers")} {...keysOf("peer_cluster_config")} />
       <Keys title={t("Settings of schedulers")} {...keysOf("scheduler_cluster_config")} />
-      {draft && (
-        <Paper withBorder shadow="md" p="sm" pos="sticky" bottom={12} style={{ zIndex: 2 }}>
-          <Group justify="end" gap="xs">
-            <Text size="sm" mr="auto">
-              {t("Not applied yet")}
-            </Text>
-            <Button {...QUIET} onClick={() => setDraft(undefined)}>
-              {t("Discard")}
-            </Button>
-            <Ask label={t("Review changes")} verb={t("Apply")} submit={apply}>
-              <div>
-                <Difference before={compared(cluster)} after={compared(shown)} />
-              </div>
-              <Note>{t("Daemons apply the change without a restart. A host's own configuration takes precedence.")}</Note>
-            </Ask>
-          </Group>
-        </Paper>
-      )}
     </>
   );
 }
@@ -204,9 +209,13 @@ type KeysProps = {
 };
 
 function Keys({ title, of, readOnly, values, set }: KeysProps) {
-  const keys = useLive<Record<Daemons, string[]>>("cluster-keys", { refreshInterval: 0 }).data?.[of] ?? [];
+  const keys = useLive<Record<Daemons, string[]>>("cluster-keys", { refreshInterval: 0 }).last?.[of] ?? [];
   const editor = (key: string) => {
-    const [look, text, fields] = [{ label: key, description: HINTS[key], readOnly }, values[key] ?? "", LISTS[key]];
+    const [look, text, fields] = [
+      { name: `${of}.${key}`, label: key, description: HINTS[key], readOnly },
+      values[key] ?? "",
+      LISTS[key],
+    ];
     const [value, onChange] = [fields && listOf(text), (list: unknown[]) => set(key, list.length ? JSON.stringify(list) : "")];
     if (value && fields.length > 0) return <Entries key={key} {...look} {...{ fields, value, onChange }} />;
     if (value) return <Lines key={key} {...look} {...{ value, onChange }} />;

@@ -15,7 +15,7 @@ import {
 import { useDebouncedCallback, useDocumentTitle } from "@mantine/hooks";
 import { Component, type ReactNode, useEffect, useRef, useState } from "react";
 import { Link } from "wouter";
-import { type Live, PER_PAGE, Unreachable, query, useOutage, usePage, useParam } from "../api";
+import { type Live, PER_PAGE, Unreachable, query, useMayVisit, useOutage, usePage, useParam } from "../api";
 import { t } from "../i18n";
 
 export function Page({
@@ -91,13 +91,9 @@ export function Failure({ error }: { error?: Error }) {
 
 export function Loaded<T>({ of, children }: { of: Live<T>; children: (data: T) => ReactNode }) {
   const outage = useOutage();
-  const error = of.error instanceof Unreachable && outage ? undefined : of.error;
-  return (
-    <>
-      <Failure error={error} />
-      {of.data === undefined ? !of.error && <Skeleton h={120} aria-busy /> : children(of.data)}
-    </>
-  );
+  if (of.error instanceof Unreachable && outage) return <Note>{t("Unknown: {0}", of.error.message)}</Note>;
+  if (of.error) return <Failure error={of.error} />;
+  return of.data === undefined ? <Skeleton h={120} aria-busy /> : children(of.data);
 }
 
 export function Figures({ figures }: { figures: [name: string, value: ReactNode, note?: string][] }) {
@@ -129,7 +125,9 @@ export function Dot({ tone, children }: { tone: Tone; children: ReactNode }) {
   );
 }
 
+/** A link, or only its text if the user may not see the page. */
 export function To({ href, children }: { href: string; children: ReactNode }) {
+  if (!useMayVisit()(href)) return children;
   return (
     <Anchor component={Link} href={href} inherit fw={500}>
       {children}
@@ -141,7 +139,8 @@ export function ToPeer({ cluster, name }: { cluster: number; name: string }) {
   return <To href={`/peers/one?${query({ cluster, name })}`}>{name}</To>;
 }
 
-type Column<T> = [heading: string, cell: (row: T, place: number) => ReactNode];
+/** A column that is marked "minor" is hidden in a window that is too narrow for the whole table. */
+type Column<T> = [heading: string, cell: (row: T, place: number) => ReactNode, rank?: "minor"];
 
 /** With `total`, `rows` are one page of so many, whose number stands in the address. No more than a page is ever drawn. */
 export function Rows<T extends object>({
@@ -170,8 +169,8 @@ export function Rows<T extends object>({
           <Table highlightOnHover className="stacked">
             <Table.Thead>
               <Table.Tr>
-                {columns.map(([heading]) => (
-                  <Table.Th key={heading} fw={600}>
+                {columns.map(([heading, , rank]) => (
+                  <Table.Th key={heading} fw={600} className={rank}>
                     {heading}
                   </Table.Th>
                 ))}
@@ -180,8 +179,8 @@ export function Rows<T extends object>({
             <Table.Tbody>
               {rows.slice(skipped, skipped + PER_PAGE).map((row, place) => (
                 <Table.Tr key={"id" in row ? String(row.id) : place}>
-                  {columns.map(([heading, cell]) => (
-                    <Table.Td key={heading} data-label={heading}>
+                  {columns.map(([heading, cell, rank]) => (
+                    <Table.Td key={heading} data-label={heading} className={rank}>
                       {cell(row, skipped + place)}
                     </Table.Td>
                   ))}

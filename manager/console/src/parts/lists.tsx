@@ -3,7 +3,7 @@ import { useState } from "react";
 import { t } from "../i18n";
 import { IN_ROW } from "./forms";
 
-type Editor<T> = { label: string; description?: string; readOnly: boolean; value: T; onChange: (value: T) => void };
+type Editor<T> = { name: string; label: string; description?: string; readOnly: boolean; value: T; onChange: (value: T) => void };
 
 /** A list of texts, a line each. */
 export function Lines({ value, onChange, ...look }: Editor<string[]>) {
@@ -30,14 +30,16 @@ export type Entry = Record<string, string | number | undefined>;
 export type EntryField = { key: string; example?: string; choices?: string[]; isNumber?: boolean };
 
 /** A list of objects, a row each. Empty cells are left out. */
-export function Entries({ fields, value, onChange, readOnly, ...look }: Editor<Entry[]> & { fields: EntryField[] }) {
+export function Entries({ fields, value, onChange, readOnly, name, ...look }: Editor<Entry[]> & { fields: EntryField[] }) {
   const cell = (entry: Entry, place: number, { key, example, choices, isNumber }: EntryField) => {
     const shared = {
+      name: `${name}.${place}.${key}`,
       "aria-label": `${look.label} ${place + 1} ${key}`,
       value: entry[key] ?? "",
       miw: 120,
       onChange: ({ target: { value: text } }: { target: { value: string } }) =>
-        onChange(value.with(place, { ...entry, [key]: isNumber && /^\d+$/.test(text) ? Number(text) : text || undefined })),
+        (!isNumber || /^\d{0,15}$/.test(text)) &&
+        onChange(value.with(place, { ...entry, [key]: isNumber && text ? Number(text) : text || undefined })),
     };
     return choices ? (
       <NativeSelect {...shared} disabled={readOnly} data={[{ value: "", label: t("not set") }, ...choices]} />
