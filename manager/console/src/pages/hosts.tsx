@@ -2,7 +2,7 @@ import { Code, NativeSelect, Text, TextInput } from "@mantine/core";
 import { change, useLive, useMay, usePaged, useParam } from "../api";
 import { date } from "../format";
 import { t } from "../i18n";
-import { Ask, type Fields, IN_ROW } from "../parts/forms";
+import { Ask, Delete, type Fields } from "../parts/forms";
 import { Dot, Loaded, Note, Page, Rows, Search, Section } from "../parts/layout";
 import { OfflineSince, useOffline } from "../parts/offline";
 import type { Host, JoinToken, OfflinePeer } from "../types";
@@ -31,11 +31,11 @@ function Joined() {
   const offline = useOffline().data ?? [];
   const hosts = usePaged<Host[]>("hosts", { search: useParam("search")[0], sort: "name" });
   const revoke = ({ name }: Host) => (
-    <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `hosts/${encodeURIComponent(name)}`)}>
+    <Delete path={`hosts/${encodeURIComponent(name)}`} verb={t("Revoke")}>
       <Text>
         {t("All daemons will refuse {0}. Its containers keep running, and it downloads from registries directly.", name)}
       </Text>
-    </Ask>
+    </Delete>
   );
   return (
     <Section title={t("Joined")}>
@@ -49,7 +49,7 @@ function Joined() {
             total={hosts.total}
             empty={t("No host has joined with a token, or none matches the search.")}
             columns={[
-              [t("Name"), (row) => row.name],
+              [t("Name"), (row) => <div className="wrap narrow">{row.name}</div>],
               [
                 t("State"),
                 (row) =>
@@ -59,8 +59,8 @@ function Joined() {
                   ),
               ],
               [t("Role"), (row) => row.roles],
-              [t("Joined at"), (row) => date(row.created_at)],
-              [t("Join token"), (row) => `#${row.token_id}`],
+              [t("Joined at"), (row) => date(row.created_at), "minor"],
+              [t("Join token"), (row) => `#${row.token_id}`, "minor"],
               [t("Certificate expires"), (row) => date(row.expired_at)],
               [t("Actions"), (row) => mayWrite && !row.revoked_at && revoke(row)],
             ]}
@@ -75,9 +75,9 @@ function JoinTokens() {
   const mayWrite = useMay("write hosts");
   const tokens = useLive<JoinToken[]>("join-tokens?per_page=1000");
   const revoke = ({ id }: JoinToken) => (
-    <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `join-tokens/${id}`)}>
+    <Delete path={`join-tokens/${id}`} verb={t("Revoke")}>
       <Text>{t("No more hosts can join with this token. Hosts that have joined are not affected.")}</Text>
-    </Ask>
+    </Delete>
   );
   return (
     <Section title={t("Join tokens")}>
@@ -105,13 +105,13 @@ function JoinTokens() {
 }
 
 function NewJoinToken() {
-  const make = async ({ role, cluster, uses, ttl, name }: Fields) => {
-    const terms = { roles: role.split(","), uses: Number(uses), ttl, name: name.trim() || undefined };
+  const make = async ({ roles, cluster, uses, ttl, name }: Fields) => {
+    const terms = { roles: roles.split(","), uses: Number(uses), ttl, name: name.trim() || undefined };
     return (await change<{ token: string }>("POST", "join-tokens", { ...terms, cluster: cluster.trim() })).token;
   };
   return (
     <Ask label={t("New join token")} verb={t("Create")} submit={make}>
-      <NativeSelect name="role" label={t("Role")} data={["node", "seed", "scheduler", "seed,scheduler"]} data-autofocus />
+      <NativeSelect name="roles" label={t("Role")} data={["node", "seed", "scheduler", "seed,scheduler"]} data-autofocus />
       <TextInput
         name="cluster"
         label={t("Cluster")}
@@ -119,7 +119,7 @@ function NewJoinToken() {
         defaultValue="default"
         required
       />
-      <TextInput name="uses" type="number" min={1} label={t("Number of hosts")} defaultValue={1} required />
+      <TextInput name="uses" type="number" min={1} max={2 ** 31 - 1} label={t("Number of hosts")} defaultValue={1} required />
       <TextInput name="ttl" label={t("Valid for")} description={t("Such as {0}", "2h, 7d")} defaultValue="1h" required />
       <TextInput
         name="name"

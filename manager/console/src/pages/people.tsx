@@ -1,10 +1,10 @@
 import { Code, Group, NativeSelect, Text, TextInput } from "@mantine/core";
-import { change, session, useLive, useMay, usePaged, useParam, useUser } from "../api";
+import { change, isRefusal, session, useLive, useMay, usePaged, useParam, useUser } from "../api";
 import { date } from "../format";
 import { t } from "../i18n";
-import { Ask, type Fields, IN_ROW } from "../parts/forms";
+import { Ask, Delete, Edit, type Fields, IN_ROW } from "../parts/forms";
 import { Dot, Loaded, Note, Page, Rows, Search, Section, To } from "../parts/layout";
-import { PlacingFields, RightsFields, placingOf, rightsOf, useAll, useReach } from "../parts/rights";
+import { PlacingFields, RightNames, RightsFields, placingOf, rightsOf, useAll, useCovers, useReach } from "../parts/rights";
 import type { Session, Token, User } from "../types";
 
 const DAY_MS = 86_400_000;
@@ -12,6 +12,7 @@ const DAY_MS = 86_400_000;
 export function UsersPage() {
   const [[search], mayWrite, reach] = [useParam("search"), useMay("write users"), useReach()];
   const users = usePaged<User[]>("users", { search });
+  const covers = useCovers();
   const states = { enable: t("Enabled"), disable: t("Disabled") };
   const add = (
     <Ask
@@ -25,35 +26,6 @@ export function UsersPage() {
       <PlacingFields />
       <Note>{t("A password is generated and shown once.")}</Note>
     </Ask>
-  );
-  // Each sets one thing: what somebody else has changed meanwhile stays.
-  const set = (user: User, verb: string, patch: Partial<User>, effect?: string) => (
-    <Ask key={verb} verb={verb} look={IN_ROW} submit={() => change("PATCH", `users/${user.id}`, patch)}>
-      <Text fw={600}>{user.name}</Text>
-      <Note>{effect}</Note>
-    </Ask>
-  );
-  const edit = (user: User) => (
-    <Group gap="xs" wrap="nowrap">
-      {!user.provider && (
-        <Ask
-          label={t("Edit")}
-          verb={t("Save")}
-          look={IN_ROW}
-          submit={(_, all) => change("PATCH", `users/${user.id}`, placingOf(all))}
-        >
-          <Text fw={600}>{user.name}</Text>
-          <PlacingFields given={user} />
-        </Ask>
-      )}
-      {user.state === "enable"
-        ? set(user, t("Disable"), { state: "disable" }, t("A disabled user is signed out, and their tokens are refused."))
-        : set(user, t("Enable"), { state: "enable" })}
-      <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", `users/${user.id}`)}>
-        <Text>{t("This deletes {0} and all their tokens and sessions.", user.name)}</Text>
-        {user.provider && <Note>{t("They can sign in at the provider again; disable them to keep them out.")}</Note>}
-      </Ask>
-    </Group>
   );
   return (
     <Page title={t("Users")} actions={mayWrite && add}>
@@ -71,14 +43,55 @@ export function UsersPage() {
                 [t("Role"), (row) => row.role],
                 [t("Cluster access"), (row) => reach(row.clusters)],
                 [t("State"), (row) => <Dot tone={row.state === "enable" ? "node" : "step"}>{states[row.state]}</Dot>],
-                [t("Created"), (row) => date(row.created_at)],
-                [t("Actions"), (row) => mayWrite && edit(row)],
+                [t("Created"), (row) => date(row.created_at), "minor"],
+                [t("Actions"), (row) => mayWrite && covers(row.role) && <UserActions user={row} />],
               ]}
             />
           )}
         </Loaded>
       </Section>
     </Page>
+  );
+}
+
+function UserActions({ user }: { user: User }) {
+  const [path, me, reach, isEnabled] = [`users/${user.id}`, useUser(), useReach(), user.state === "enable"];
+  const reset = async () => (await change<{ password: string }>("POST", `${path}/password`)).password;
+  return (
+    <Group gap="xs">
+      {!user.provider && (
+        <Edit<User> path={path} patch={(_, all) => placingOf(all)}>
+          {(given) => (
+            <>
+              <Text fw={600}>{given.name}</Text>
+              <PlacingFields given={given} />
+            </>
+          )}
+        </Edit>
+      )}
+      {!user.provider && user.id !== me?.id && (
+        <Ask verb={t("Reset password")} look={IN_ROW} danger submit={reset}>
+          <Text>{t("The password of {0} will stop working, and their sessions will end.", user.name)}</Text>
+          <Note>{t("A password is generated and shown once.")}</Note>
+        </Ask>
+      )}
+      <Edit<User>
+        path={path}
+        verb={isEnabled ? t("Disable") : t("Enable")}
+        patch={() => ({ state: isEnabled ? "disable" : "enable" })}
+      >
+        {({ name, role, clusters }) => (
+          <>
+            <Text fw={600}>{[name, role, reach(clusters)].join(" · ")}</Text>
+            {isEnabled && <Note>{t("A disabled user is signed out, and their tokens are refused.")}</Note>}
+          </>
+        )}
+      </Edit>
+      <Delete path={path}>
+        <Text fw={600}>{user.name}</Text>
+        {user.provider && <Note>{t("They can sign in at the provider again; disable them to keep them out.")}</Note>}
+      </Delete>
+    </Group>
   );
 }
 
@@ -101,25 +114,20 @@ export function TokensPage() {
               rows={rows}
               total={tokens.total}
               columns={[
-                ["#", (row) => row.id],
-                [t("Name"), (row) => row.name],
-                [t("Prefix"), (row) => row.prefix && <Code>{row.prefix}</Code>],
+                ["#", (row) => row.id, "minor"],
+                [t("Name"), (row) => <div className="wrap narrow">{row.name}</div>],
+                [t("Prefix"), (row) => row.prefix && <Code>{row.prefix}</Code>, "minor"],
                 [t("User"), (row) => users.find((user) => user?.id === row.user_id)?.name ?? `#${row.user_id}`],
-                [t("Scopes"), (row) => <div className="wrap">{row.scopes.join(", ") || t("All")}</div>],
+                [t("Scopes"), (row) => (row.scopes.length > 0 ? <RightNames words={row.scopes} /> : t("All"))],
                 [t("Last used"), (row) => (row.last_used_at ? date(row.last_used_at) : t("Unused"))],
                 [t("Expires"), end],
                 [
                   t("Actions"),
                   (row) =>
                     (revokesAll || row.user_id === me?.id) && (
-                      <Ask
-                        verb={t("Revoke")}
-                        look={IN_ROW}
-                        danger
-                        submit={() => change("DELETE", `personal-access-tokens/${row.id}`)}
-                      >
-                        <Text>{t("{0} will stop working, and so will the tokens that were created with it.", row.name)}</Text>
-                      </Ask>
+                      <Delete path={`personal-access-tokens/${row.id}`} verb={t("Revoke")}>
+                        <Text>{t("{0} will stop working.", row.name)}</Text>
+                      </Delete>
                     ),
                 ],
               ]}
@@ -132,7 +140,8 @@ export function TokensPage() {
 }
 
 function NewToken() {
-  const make = async ({ name, days }: Fields, all: FormData) => {
+  const [mayPreheat, seesPreheats] = [useMay("write jobs"), useMay("read jobs")];
+  const make = async ({ name, expired_at: days }: Fields, all: FormData) => {
     const scopes = rightsOf(all);
     // To the manager, none means all.
     if (scopes.length === 0) throw new Error(t("Choose at least one scope."));
@@ -143,12 +152,12 @@ function NewToken() {
     <Ask label={t("New token")} verb={t("Create")} submit={make}>
       <TextInput name="name" label={t("Name")} required data-autofocus />
       <NativeSelect
-        name="days"
+        name="expired_at"
         label={t("Expires")}
         defaultValue="90"
         data={["7", "30", "90", "365", ""].map((value) => ({ value, label: value ? t("in {0} days", value) : t("Never") }))}
       />
-      <RightsFields legend={t("Scopes")} given={["jobs"]} />
+      <RightsFields name="scopes" given={mayPreheat ? ["jobs"] : seesPreheats ? ["jobs:read"] : []} />
     </Ask>
   );
 }
@@ -187,10 +196,11 @@ export function AccountPage() {
 
 export function UserPage({ params }: { params: { id: string } }) {
   const [path, reach] = [`users/${Number(params.id)}`, useReach()];
-  const user = useLive<User>(path).data;
+  const [{ data: user, error }, mayWrite, covers] = [useLive<User>(path), useMay("write users"), useCovers()];
+  if (isRefusal(error, 404)) return <Page title={t("Page not found")} />;
   return (
     <Page title={user?.name ?? t("User")} about={user && `${user.role} · ${reach(user.clusters)}`}>
-      <Sessions path={`${path}/sessions`} mayEnd={useMay("write users")} />
+      <Sessions path={`${path}/sessions`} mayEnd={mayWrite && covers(user?.role ?? "root")} />
     </Page>
   );
 }
@@ -203,6 +213,7 @@ function Sessions({ path, mayEnd }: { path: string; mayEnd: boolean }) {
         {(rows) => (
           <Rows
             rows={rows}
+            total={sessions.total}
             columns={[
               ["#", (row) => row.id],
               [t("Address"), (row) => row.address],
@@ -214,9 +225,9 @@ function Sessions({ path, mayEnd }: { path: string; mayEnd: boolean }) {
                   row.id === session?.id
                     ? t("Current session")
                     : mayEnd && (
-                        <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `sessions/${row.id}`)}>
+                        <Delete path={`sessions/${row.id}`} verb={t("Revoke")}>
                           <Text>{t("The browser at {0} will be signed out.", row.address)}</Text>
-                        </Ask>
+                        </Delete>
                       ),
               ],
             ]}

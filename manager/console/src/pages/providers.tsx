@@ -2,9 +2,9 @@ import { Button, Code, Fieldset, Group, Stack, Text, TextInput } from "@mantine/
 import { useState } from "react";
 import { change, useMay, usePaged } from "../api";
 import { t } from "../i18n";
-import { Ask, type Fields, IN_ROW } from "../parts/forms";
+import { Ask, Delete, Edit, type Fields, IN_ROW } from "../parts/forms";
 import { Loaded, Note, Page, Rows, Section } from "../parts/layout";
-import { PlacingFields, placingOf, useReach } from "../parts/rights";
+import { PlacingFields, placingOf, useCovers, useReach } from "../parts/rights";
 import type { Provider } from "../types";
 
 export function ProvidersPage() {
@@ -51,23 +51,19 @@ export function ProvidersPage() {
 
 function OneProvider({ provider }: { provider: Provider }) {
   const [path, reach] = [`oidc-providers/${provider.id}`, useReach()];
+  const mayChange = [useMay("write oidc-providers"), provider.mappings.map(({ role }) => role).every(useCovers())].every(Boolean);
   const actions = (
     <Group gap="xs">
-      <Ask
-        label={t("Edit")}
-        verb={t("Save")}
-        look={IN_ROW}
-        submit={(fields, all) => change("PATCH", path, clientOf(fields, all))}
-      >
-        <ClientFields given={provider} />
-      </Ask>
-      <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", path)}>
-        <Text>{t("This also deletes the users of {0} and their tokens.", provider.name)}</Text>
-      </Ask>
+      <Edit<Provider> path={path} patch={clientOf}>
+        {(given) => <ClientFields given={given} />}
+      </Edit>
+      <Delete path={path}>
+        <Text fw={600}>{provider.name}</Text>
+      </Delete>
     </Group>
   );
   return (
-    <Section title={provider.name} aside={useMay("write oidc-providers") && actions}>
+    <Section title={provider.name} aside={mayChange && actions}>
       <Text size="sm" className="wrap">
         {t("Issuer")}: <Code>{provider.issuer}</Code>
         <br />
@@ -85,7 +81,7 @@ function OneProvider({ provider }: { provider: Provider }) {
   );
 }
 
-function ClientFields({ given }: { given?: Provider }) {
+function ClientFields({ given }: { given?: Provider & { client_secret?: string } }) {
   const [places, setPlaces] = useState(given ? [...given.mappings.keys()] : [0]);
   const next = Math.max(given?.mappings.length ?? 0, ...places) + 1;
   return (
@@ -95,6 +91,7 @@ function ClientFields({ given }: { given?: Provider }) {
         type="password"
         name="client_secret"
         label={t("Client secret")}
+        defaultValue={given?.client_secret}
         placeholder={given && t("Unchanged")}
         autoComplete="new-password"
         required={!given}
@@ -110,13 +107,12 @@ function ClientFields({ given }: { given?: Provider }) {
         <TextInput name="groups_claim" label={t("Groups claim")} defaultValue={given?.groups_claim ?? "groups"} required />
       </Group>
       <Note>{t("The first matching group applies, and * matches everyone. Users who match no group are refused.")}</Note>
-      {places.map((place) => (
+      {places.map((place, index) => (
         <Fieldset key={place} p="sm">
           <Stack gap="xs">
-            <input type="hidden" name="mapping" value={place} />
             <Group align="end">
               <TextInput
-                name={`${place}group`}
+                name={`mappings.${index}.group`}
                 label={t("Group")}
                 defaultValue={given?.mappings[place]?.group}
                 flex={1}
@@ -126,7 +122,7 @@ function ClientFields({ given }: { given?: Provider }) {
                 {t("Delete")}
               </Button>
             </Group>
-            <PlacingFields prefix={String(place)} given={given?.mappings[place]} />
+            <PlacingFields prefix={`mappings.${index}.`} given={given?.mappings[place]} />
           </Stack>
         </Fieldset>
       ))}
@@ -143,5 +139,7 @@ const clientOf = ({ client_id, client_secret, external_url, scopes, groups_claim
   external_url,
   scopes: scopes.split(/\s+/).filter(Boolean),
   groups_claim,
-  mappings: all.getAll("mapping").map((place) => ({ group: all.get(`${place}group`), ...placingOf(all, String(place)) })),
+  mappings: [...all.keys()]
+    .filter((name) => name.endsWith(".group"))
+    .map((name) => ({ group: String(all.get(name)), ...placingOf(all, name.replace(/group$/, "")) })),
 });

@@ -1,13 +1,13 @@
 import { Group, Text, TextInput } from "@mantine/core";
 import { change, useMay, usePaged } from "../api";
 import { t } from "../i18n";
-import { Ask, IN_ROW } from "../parts/forms";
+import { Ask, Delete, Edit } from "../parts/forms";
 import { Loaded, Note, Page, Rows, Section } from "../parts/layout";
-import { RightsFields, rightsOf } from "../parts/rights";
+import { RightNames, RightsFields, rightsOf, useCovers } from "../parts/rights";
 import type { Role } from "../types";
 
 export function RolesPage() {
-  const [roles, mayWrite] = [usePaged<Role[]>("roles"), useMay("write roles")];
+  const [roles, mayWrite, covers] = [usePaged<Role[]>("roles"), useMay("write roles"), useCovers()];
   const add = (
     <Ask
       label={t("New role")}
@@ -16,24 +16,23 @@ export function RolesPage() {
     >
       <TextInput name="name" label={t("Name")} required data-autofocus />
       <TextInput name="bio" label={t("Purpose")} />
-      <RightsFields legend={t("Permissions")} given={[]} />
+      <RightsFields name="permissions" given={[]} />
     </Ask>
   );
   const edit = (role: Role) => (
-    <Group gap="xs" wrap="nowrap">
-      <Ask
-        label={t("Edit")}
-        verb={t("Save")}
-        look={IN_ROW}
-        submit={({ bio }, all) => change("PATCH", `roles/${role.id}`, { bio, permissions: rightsOf(all) })}
-      >
+    <Group gap="xs">
+      <Edit<Role> path={`roles/${role.id}`} patch={({ bio }, all) => ({ bio, permissions: rightsOf(all) })}>
+        {({ name, bio, permissions }) => (
+          <>
+            <Text fw={600}>{name}</Text>
+            <TextInput name="bio" label={t("Purpose")} defaultValue={bio} />
+            <RightsFields name="permissions" given={permissions} />
+          </>
+        )}
+      </Edit>
+      <Delete path={`roles/${role.id}`}>
         <Text fw={600}>{role.name}</Text>
-        <TextInput name="bio" label={t("Purpose")} defaultValue={role.bio} data-autofocus />
-        <RightsFields legend={t("Permissions")} given={role.permissions} />
-      </Ask>
-      <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", `roles/${role.id}`)}>
-        <Text fw={600}>{role.name}</Text>
-      </Ask>
+      </Delete>
     </Group>
   );
   return (
@@ -46,12 +45,12 @@ export function RolesPage() {
               total={roles.total}
               columns={[
                 [t("Name"), (row) => row.name],
-                [t("Purpose"), (row) => row.bio],
+                [t("Purpose"), (row) => <div className="wrap narrow">{row.bio}</div>],
+                [t("Permissions"), (row) => (row.name === "root" ? t("All") : <RightNames words={row.permissions} />)],
                 [
-                  t("Permissions"),
-                  (row) => <div className="wrap">{row.name === "root" ? t("All") : row.permissions.join(", ")}</div>,
+                  t("Actions"),
+                  (row) => (row.built_in ? <Note>{t("Built in")}</Note> : mayWrite && covers(row.name) && edit(row)),
                 ],
-                [t("Actions"), (row) => (row.built_in ? <Note>{t("Built in")}</Note> : mayWrite && edit(row))],
               ]}
             />
           )}

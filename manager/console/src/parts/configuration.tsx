@@ -1,6 +1,6 @@
 import { Button, Checkbox, Group, Paper, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { useLocalStorage } from "@mantine/hooks";
-import { useLive, useMay, useUser } from "../api";
+import { useLive, useMay, useMayMakeClusters, useUser } from "../api";
 import { type Draft, draftOf, same, save } from "../drafts";
 import { t } from "../i18n";
 import { Dialog, DialogForm, Difference, QUIET } from "./forms";
@@ -112,6 +112,8 @@ function Review({ path }: { path: string }) {
 
 function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>) => void }) {
   const readOnly = !useMay("write clusters");
+  // A tenant may not set warm-up images or select nodes.
+  const isFixed = !useMayMakeClusters();
   const scope = (more: Partial<Cluster["scopes"]>) => edit({ scopes: { ...shown.scopes, ...more } });
   const keysOf = (of: Daemons) => ({
     of,
@@ -149,7 +151,7 @@ function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>
           <Lines
             name="warm_up"
             label={t("Images to download on a new node before it is ready")}
-            readOnly={readOnly}
+            readOnly={isFixed}
             value={shown.warm_up}
             onChange={(warm_up) => edit({ warm_up })}
           />
@@ -164,7 +166,7 @@ function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>
             name="cidrs"
             label={t("Networks")}
             description={t("Such as {0}", "10.0.0.0/8")}
-            readOnly={readOnly}
+            readOnly={isFixed}
             value={shown.scopes.cidrs}
             onChange={(cidrs) => scope({ cidrs })}
           />
@@ -172,7 +174,7 @@ function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>
             name="hostnames"
             label={t("Host names")}
             description={t("Regular expressions, such as {0}", "^gpu-")}
-            readOnly={readOnly}
+            readOnly={isFixed}
             value={shown.scopes.hostnames}
             onChange={(hostnames) => scope({ hostnames })}
           />
@@ -180,7 +182,7 @@ function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>
             name="idc"
             label={t("Data centres")}
             description={t("Such as {0}", "fra1|fra2")}
-            readOnly={readOnly}
+            readOnly={isFixed}
             value={shown.scopes.idc}
             onChange={({ target }) => scope({ idc: target.value })}
           />
@@ -188,7 +190,7 @@ function Inputs({ shown, edit }: { shown: Cluster; edit: (more: Partial<Cluster>
             name="location"
             label={t("Location")}
             description={t("Such as {0}", "eu|de|frankfurt")}
-            readOnly={readOnly}
+            readOnly={isFixed}
             value={shown.scopes.location}
             onChange={({ target }) => scope({ location: target.value })}
           />
