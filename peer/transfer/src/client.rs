@@ -10,10 +10,11 @@ use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
-    GET_BATCH, Header, Kind, PART_BYTES, WIDTH, WireError, encode_numbers, encode_numbers_for, frame,
+    GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, PART_BYTES, WIDTH, WireError, encode_numbers,
+    encode_numbers_for, frame, read_frame,
 };
 use crate::compression::decode;
-use crate::connection::send;
+use crate::connection::{Hello, send};
 use crate::credit::{Window, cost};
 use crate::greeting::{ClientError, greet};
 use crate::incoming::{Arrival, Incoming};
@@ -24,7 +25,7 @@ use crate::supply::Supply;
 use crate::throttle::Throttle;
 use crate::ticket::{AccessKey, Channel};
 use crate::widening::{ParentWidth, Traffic};
-use crate::wire::{Address, Greeted, Writer};
+use crate::wire::{Address, Greeted, Reader, Writer};
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
@@ -215,16 +216,15 @@ impl Connection {
 /// A connection that opens one task. Pieces are sent to it about as fast as [`Self::next`] is called.
 #[derive(Debug)]
 pub struct OpenStream {
-    address: String,
-    peer_id: Arc<str>,
+    link: Link,
     incoming: Incoming,
-    writer: Arc<tokio::sync::Mutex<Writer>>,
     /// The server's last request for the blob. `None` unless the Open supplies it, and the server's certificate is a seed's.
     supply: Option<watch::Sender<(u32, SupplyRequest)>>,
     answers: OpenAnswers,
     window: Window,
     asks_for_tickets: bool,
     silence: Duration,
+    has_outcome: bool,
 }
 
 impl OpenStream {
@@ -245,27 +245,31 @@ impl OpenStream {
         key: Option<AccessKey>,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let text = address.to_string();
-        let to = if open.grant.is_some() { Component::Seed } else { Component::Peer };
-        let (Greeted { reader, mut writer, hello, channel }, is_seed) =
-            greet(&address, me, to, timeout).await?;
-        let supplies = open.supplies && is_seed;
-        let ticket = key.map(|key| key.ticket(open.content.task(), channel)).or(open.ticket);
-        let sent = send(&mut writer, &Open { ticket, supplies, ..open.clone() }.encode()).await;
-        sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
-        let (peer_id, answers) = (hello.name(), OpenAnswers::default());
-        let asks_for_tickets = hello.asks_for_tickets;
-        Ok(Self {
-            address: text,
-            peer_id,
-            incoming: Incoming::new(reader, hello.connection_number.map(|number| (number, channel))),
-            writer: Arc::new(writer.into()),
-            supply: supplies.then(watch::Sender::default),
-            answers,
+        let to = open.server_role();
+        let (Greeted { reader, writer, hello, channel }, is_seed) = greet(&address, me, to, timeout).await?;
+        let (address, peer_id, writer) = (address.to_string(), hello.name(), Arc::new(writer.into()));
+        let link = Link { address, to, peer_id, is_seed, channel, connected: Instant::now(), writer };
+        link.send_open(open, key).await.map_err(|error| ClientError::Wire(link.address.clone(), error))?;
+        Ok(Self::new(link, reader, &hello, open))
+    }
+
+    fn new(link: Link, reader: Reader, hello: &Hello, open: &Open) -> Self {
+        Self {
+            incoming: Incoming::new(reader, hello.connection_number.map(|number| (number, link.channel))),
+            supply: (open.supplies && link.is_seed).then(watch::Sender::default),
+            link,
+            answers: OpenAnswers::default(),
             window: Window::new(Instant::now()),
-            asks_for_tickets,
+            asks_for_tickets: hello.asks_for_tickets,
             silence: Duration::MAX,
-        })
+            has_outcome: false,
+        }
+    }
+
+    /// The connection, if both directions are between two frames. An answer to a request for the blob may have stopped within one.
+    pub(crate) fn into_idle(self) -> Option<(Link, Reader)> {
+        let is_idle = self.has_outcome && self.supply.is_none_or(|request| request.borrow().0 == 0);
+        is_idle.then_some(self.link).zip(self.incoming.into_reader())
     }
 
     /// Joins more connections to the server at `address` while they raise the rate. Call it before [`Self::next`].
@@ -280,7 +284,7 @@ impl OpenStream {
 
     /// The end at which the server's requests for the blob are answered, if it may make any.
     pub fn supply(&self) -> Option<Supply> {
-        Some(Supply { requests: self.supply.as_ref()?.subscribe(), writer: self.writer.clone() })
+        Some(Supply { requests: self.supply.as_ref()?.subscribe(), writer: self.link.writer.clone() })
     }
 
     /// True when the server says that it gives nothing private without a ticket.
@@ -289,7 +293,7 @@ impl OpenStream {
     }
 
     pub fn peer_id(&self) -> &Arc<str> {
-        &self.peer_id
+        &self.link.peer_id
     }
 
     /// From now on [`Self::next`] also fails when not one byte comes for this long.
@@ -303,9 +307,9 @@ impl OpenStream {
         let mut deadline = Instant::now() + idle;
         loop {
             let read = tokio::time::timeout_at(deadline, self.take_frame()).await;
-            let wire = |error| ClientError::Wire(self.address.clone(), error);
+            let wire = |error| ClientError::Wire(self.link.address.clone(), error);
             let (header, payload) =
-                read.map_err(|_| ClientError::Timeout(self.address.clone()))?.map_err(wire)?;
+                read.map_err(|_| ClientError::Timeout(self.link.address.clone()))?.map_err(wire)?;
             // Other frames that complete nothing could come for ever.
             if header.kind == Kind::Index && payload.len() >= PART_BYTES {
                 deadline = Instant::now() + idle;
@@ -315,6 +319,7 @@ impl OpenStream {
             } else if (header.kind, header.number) == (Kind::Working, WIDTH) {
                 self.incoming.set_servers_width(header.stream as usize);
             } else if let Some(opened) = self.answers.answer(header, payload).map_err(wire)? {
+                self.has_outcome = matches!(header.kind, Kind::IndexEnd | Kind::Failed | Kind::Elsewhere);
                 return Ok(opened);
             }
         }
@@ -331,9 +336,45 @@ impl OpenStream {
             && let Some(bytes) = self.window.take(cost(&header), Instant::now())
         {
             // A server that has closed may have sent its outcome before; if not, the next read fails.
-            let _ =
-                send(&mut *self.writer.lock().await, &Header::new(Kind::Credit, 0, bytes, 0).encode()).await;
+            let credit = Header::new(Kind::Credit, 0, bytes, 0).encode();
+            let _ = send(&mut *self.link.writer.lock().await, &credit).await;
         }
         Ok((header, payload))
+    }
+}
+
+/// The part of a connection that outlasts an opening. It holds no ticket, key or grant.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub address: String,
+    pub to: Component,
+    peer_id: Arc<str>,
+    is_seed: bool,
+    channel: Channel,
+    pub connected: Instant,
+    pub writer: Arc<tokio::sync::Mutex<Writer>>,
+}
+
+impl Link {
+    async fn send_open(&self, open: &Open, key: Option<AccessKey>) -> Result<(), WireError> {
+        let ticket = key.map(|key| key.ticket(open.content.task(), self.channel)).or(open.ticket);
+        let request = Open { ticket, supplies: open.supplies && self.is_seed, ..open.clone() }.encode();
+        send(&mut *self.writer.lock().await, &request).await
+    }
+
+    /// Frames before the server's Hello belong to the last opening: its outcome has overtaken them.
+    pub async fn reopen(
+        self,
+        mut reader: Reader,
+        open: &Open,
+        key: Option<AccessKey>,
+    ) -> Result<OpenStream, WireError> {
+        self.send_open(open, key).await?;
+        loop {
+            let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
+            if header.kind == Kind::Hello {
+                return Ok(OpenStream::new(self, reader, &Hello::new(header, payload), open));
+            }
+        }
     }
 }

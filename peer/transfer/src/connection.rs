@@ -94,17 +94,18 @@ pub(crate) struct Hello {
 pub(crate) async fn read_hello(input: &mut (impl AsyncRead + Unpin)) -> Result<Hello, WireError> {
     let (header, peer_id) = read_frame(input, MAX_REQUEST_BYTES).await?;
     match header.kind {
-        Kind::Hello => Ok(Hello {
-            peer_id,
-            version: header.number,
-            asks_for_tickets: header.stream & TICKETS != 0,
-            connection_number: Some(header.stream >> 1).filter(|number| *number > 0),
-        }),
+        Kind::Hello => Ok(Hello::new(header, peer_id)),
         _ => Err(WireError::Protocol("the first message is not a handshake")),
     }
 }
 
 impl Hello {
+    pub fn new(header: Header, peer_id: Bytes) -> Self {
+        let connection_number = Some(header.stream >> 1).filter(|number| *number > 0);
+        let asks_for_tickets = header.stream & TICKETS != 0;
+        Self { peer_id, version: header.number, asks_for_tickets, connection_number }
+    }
+
     /// The peer's id.
     pub fn name(&self) -> Arc<str> {
         String::from_utf8_lossy(&self.peer_id).into()

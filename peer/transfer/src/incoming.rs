@@ -97,6 +97,11 @@ impl Incoming {
         }
     }
 
+    /// The connection's reader, unless another connection was ever joined to it.
+    pub fn into_reader(self) -> Option<Reader> {
+        self.only.map(|only| only.reader)
+    }
+
     /// Joins connections to the server at `address` while they raise the rate. Call it before the first frame is read.
     pub fn widen(&mut self, width: &ParentWidth, address: Arc<dyn Address>) -> Arc<Traffic> {
         let claim = WidthShare::new(width);

@@ -1,6 +1,6 @@
 //! The piece protocol between peers: framed, over TCP and TLS or any other [`Wire`].
 //!
-//! A connection either *opens* one task (pieces as they are made, then the sealed index) or *fetches* pieces of
+//! A connection either *opens* one task at a time (pieces as they are made, then the sealed index) or *fetches* pieces of
 //! several. Either way the client speaks first: its Hello, then the server's, then requests. A server answers
 //! a Hello of another version with its own and closes. Whoever sends anything that this page does not allow is cut off.
 //!
@@ -19,7 +19,7 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets, and its other bits are the server's number for the connection (0: no other may join it) |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request of its opening but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
@@ -60,6 +60,10 @@
 //! of no use to an opener. Chunk numbers are answered once each time that they are asked for, in the order asked
 //! within a lane.
 //!
+//! Reuse (`docs/adr/0020`): a client that has read an opening's outcome may send an empty Hello instead of closing. Its next request must be an Open,
+//! within [`ServerLimits::first_request`] of the handshake. The server answers with a Hello, and the client drops the frames before that. The new opening
+//! has its own ticket, grant, credit and connection number. A server may close at any time before its Hello, and the client then connects again.
+//!
 //! Joins (`docs/adr/0048`): a connection whose first request is a Join carries no other. The server sends on it batches of the lanes
 //! below demand that belong to the connection which it has joined, and the demanded pieces of files. The proof is derived from that
 //! connection's [`Channel`]. After an Open, every batch from the first join on is numbered, and the client takes them in that order. If a
@@ -98,6 +102,7 @@ mod joins;
 mod lanes;
 mod limits;
 mod paced;
+mod pool;
 mod provider;
 mod request;
 mod round_trip;
@@ -121,6 +126,7 @@ pub use d7y_types::{FailureCode, Lane};
 pub use greeting::ClientError;
 pub use have_log::{HaveGap, HaveLog, HaveReader};
 pub use limits::ServerLimits;
+pub use pool::OpenPool;
 pub use provider::{Asker, Feed, Feeder, FromMemory, Holding, Opened, Opening, Provider, Region};
 pub use request::{Grant, Open};
 pub use round_trip::round_trip;

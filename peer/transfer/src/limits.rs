@@ -12,7 +12,7 @@ pub struct ServerLimits {
     pub connections: usize,
     /// The same of one address, and of one certified name: behind an address may be a whole rack, and one that is hostile leaves room for the others.
     pub of_one_address: usize,
-    /// A client that has greeted and asks for nothing for this long is cut off.
+    /// A client that has greeted and asks for nothing for this long is cut off. Further openings must also begin within this time of the handshake.
     pub first_request: Duration,
     /// A client that says nothing at all for this long after connecting is cut off.
     pub hello: Duration,

@@ -1,6 +1,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use d7y_identity::Component;
 use d7y_types::{Caller, Content, Lane, PackId, Sha256Digest, TableHash, is_zone_name};
 use serde::{Deserialize, Serialize};
 
@@ -114,6 +115,11 @@ impl Open {
     /// The first piece that the readers of a peer wait for, which asks another one to go back to source.
     pub fn first_wanted(&self) -> Option<u32> {
         Some(self.from).filter(|from| *from != NO_PIECE)
+    }
+
+    /// The role that the server's certificate must have. Only a seed may see a grant.
+    pub(crate) fn server_role(&self) -> Component {
+        if self.grant.is_some() { Component::Seed } else { Component::Peer }
     }
 
     pub(crate) fn encode(&self) -> Bytes {

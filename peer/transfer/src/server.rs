@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::{Component, Identity, Party, Quota, Quotas};
 use d7y_types::{Caller, Lane, PackId, advertised};
+use futures_util::FutureExt;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cancelled::Cancellation;
@@ -19,6 +21,7 @@ use crate::haves::{HaveSender, send_have, send_holding};
 use crate::joins::Groups;
 use crate::lanes::{Lanes, Memory, Stored, lanes};
 use crate::paced::Paced;
+use crate::pool::MAX_IDLE;
 use crate::provider::{Asker, Feed, Provider};
 use crate::request::Request;
 use crate::serving::Serving;
@@ -33,6 +36,8 @@ use crate::{ServerLimits, Stop, UnderWay};
 /// The time that a client has at the very end to take what is written and to close. Below `shutdown.stopTimeout`, after which the
 /// connection is cut anyhow.
 const LAST_CALL: Duration = Duration::from_secs(3);
+/// The connections of all hosts that wait between two openings. They do not count against [`ServerLimits::connections`].
+const MAX_IDLE_OF_ALL: usize = 1024;
 
 /// Serves until told to stop, in two steps: see [`Stop`].
 pub async fn serve<P: Provider>(
@@ -45,8 +50,9 @@ pub async fn serve<P: Provider>(
     let (mut listener, mut connections) = (listener.into(), JoinSet::new());
 
     let places = Quotas::new(limits.of_one_address).of_all(limits.connections);
+    let idle_places = Quotas::new(MAX_IDLE).of_all(MAX_IDLE_OF_ALL);
     let (memory, groups) = Default::default();
-    let server = Arc::new(Server { identity, provider, limits, places, memory, groups });
+    let server = Arc::new(Server { identity, provider, limits, places, idle_places, memory, groups });
     stop.closing.run_until_cancelled(server.accept(&mut listener, &mut connections, &stop)).await;
     drop((listener, stop));
     while let Some(ended) = connections.join_next().await {
@@ -66,6 +72,7 @@ struct Server<P> {
     provider: Arc<P>,
     limits: ServerLimits,
     places: Quotas,
+    idle_places: Quotas,
     memory: Memory,
     groups: Groups,
 }
@@ -108,14 +115,14 @@ impl<P: Provider> Server<P> {
         // Who has said nothing yet has asked for nothing.
         let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted, seen, place));
         let Some(greeted) = closing.run_until_cancelled(greeting).await else { return Ok(()) };
-        let (Greeted { mut reader, mut writer, hello, channel }, Admitted { party, place: _place, direct }) =
+        let (Greeted { mut reader, mut writer, hello, channel }, Admitted { party, mut place, direct }) =
             greeted.map_err(|_| WireError::Protocol("timed out waiting for the handshake"))??;
-        let Self { provider, limits, memory, groups, .. } = self;
-        let (group, slots, members) = groups.open(party.clone(), channel, direct.is_some());
+        let (Self { provider, limits, groups, .. }, greeted_at) = (self, Instant::now());
+        let (mut group, mut slots, mut members) = groups.open(party.clone(), channel, direct.is_some());
         // A client of another version learns from the answer why it is not served.
         send_hello(&mut writer, &provider.peer_id(), provider.asks_for_tickets(), group.number()).await?;
         hello.check_version()?;
-        let output = Output { writer, direct, stall: limits.stall, upload: limits.upload.clone() };
+        let mut output = Output { writer, direct, stall: limits.stall, upload: limits.upload.clone() };
         let first = first_kind(&mut reader, limits.first_request, &closing).await?;
         undecided.filter(|_| first != Some(Kind::Open as u8)).map_or(Ok(()), Undecided::for_readers)?;
         if first == Some(Kind::Join as u8) {
@@ -125,15 +132,59 @@ impl<P: Provider> Server<P> {
                 () = async { stopping.cancelled().await; tokio::time::sleep(LAST_CALL).await } => Ok(()),
             };
         }
-        let (lanes, receivers) = lanes(memory, &party, limits.memory.clone());
-        // Without a first request, the order is kept in any case.
-        let joined = Joined { slots, members: members.clone(), is_ordered: first != Some(Kind::Bind as u8) };
+        let asker = Asker { peer_id: hello.name(), party, channel };
+        // An idle connection must not delay the server's stop.
+        let (weak, mut under_way) = (Arc::downgrade(&under_way), Some(under_way));
+        while let Some(held) = under_way {
+            // Without a first request, the order is kept in any case.
+            let joined = Joined { slots, members, is_ordered: first != Some(Kind::Bind as u8) };
+            let stop = Stop { closing: closing.clone(), stopping: stopping.clone(), under_way: held };
+            let Some(kept) = self.serve_requests(&asker, &mut reader, (output, joined), stop).await? else {
+                break;
+            };
+            drop((group, place));
+            let Some(next) = self.next_open(&asker.party, &mut reader, greeted_at, &closing).await else {
+                break;
+            };
+            (output, place, under_way) = (kept, next, weak.upgrade());
+            (group, slots, members) = groups.open(asker.party.clone(), channel, output.direct.is_some());
+            send_hello(&mut output.writer, &provider.peer_id(), provider.asks_for_tickets(), group.number())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for another Open, and returns the connection's new place. The limit counts from the handshake, which checked the certificate.
+    async fn next_open(
+        &self,
+        party: &Party,
+        reader: &mut Reader,
+        greeted_at: Instant,
+        closing: &CancellationToken,
+    ) -> Option<Quota> {
+        let _idle = self.idle_places.take(party, 1)?;
+        let limit = self.limits.first_request.checked_sub(greeted_at.elapsed())?;
+        first_kind(reader, limit, closing).await.ok()?.filter(|kind| *kind == Kind::Open as u8)?;
+        self.places.take(party, 1)
+    }
+
+    /// Serves one opening, or requests for chunks. Returns the socket if the client keeps it for another opening.
+    async fn serve_requests(
+        &self,
+        asker: &Asker,
+        reader: &mut Reader,
+        (output, joined): (Output, Joined),
+        Stop { closing, stopping, under_way }: Stop,
+    ) -> Result<Option<Output>, WireError> {
+        let Self { provider, limits, memory, .. } = self;
+        let (lanes, receivers) = lanes(memory, &asker.party, limits.memory.clone());
+        let members = joined.members.clone();
         let mut sending = std::pin::pin!(write_lanes(receivers, output, joined, provider.clone()));
         let connection = Connection {
             provider: provider.clone(),
-            binds_quota: TableQuota::of::<(u32, Bound)>(&memory.binds, &party),
-            cancellations_quota: TableQuota::of::<Cancellation>(&memory.cancellations, &party),
-            asker: Asker { peer_id: hello.name(), party, channel },
+            binds_quota: TableQuota::of::<(u32, Bound)>(&memory.binds, &asker.party),
+            cancellations_quota: TableQuota::of::<Cancellation>(&memory.cancellations, &asker.party),
+            asker: asker.clone(),
             lanes,
             members,
             paced: Paced::default(),
@@ -148,16 +199,20 @@ impl<P: Provider> Server<P> {
         };
         // Whichever half ends first ends the other: dropping the connection aborts its tasks.
         tokio::select! {
-            result = connection.read_requests(&mut reader) => return result,
-            result = &mut sending => return result,
+            is_kept = connection.read_requests(reader) => return match is_kept? {
+                // Pieces that are still queued would delay the next opening, so the connection is closed then.
+                true => sending.as_mut().now_or_never().transpose(),
+                false => Ok(None),
+            },
+            result = &mut sending => return result.map(|_| None),
             () = stopping.cancelled() => {}
         }
         // What is queued is written and the end said. With something of the client's unread here, closing at once would take back
         // what it has not received yet.
         let last_call = async {
-            sending.await?;
-            tokio::io::copy(&mut reader, &mut tokio::io::sink()).await?;
-            Ok(())
+            sending.await?.close().await?;
+            tokio::io::copy(reader, &mut tokio::io::sink()).await?;
+            Ok(None)
         };
         tokio::time::timeout(LAST_CALL, last_call).await.unwrap_or(Err(WireError::Stalled))
     }
@@ -257,7 +312,8 @@ struct Bound {
 }
 
 impl<P: Provider> Connection<P> {
-    async fn read_requests(mut self, reader: &mut Reader) -> Result<(), WireError> {
+    /// Returns true if the client has ended an opening with a Hello, and so may send another Open.
+    async fn read_requests(mut self, reader: &mut Reader) -> Result<bool, WireError> {
         loop {
             let patience = self.first_request.take().unwrap_or(Duration::MAX);
             let request = tokio::time::timeout(patience, self.next_request(reader)).await;
@@ -273,7 +329,7 @@ impl<P: Provider> Connection<P> {
                     open.relay =
                         open.relay.and_then(|relay| advertised(&relay, Some(self.asker.party.address)).ok());
                     let feed = self.provider.open(*open, self.asker.clone());
-                    return self.open(feed, reader).await;
+                    return self.open(feed, reader).await.map(|()| true);
                 }
                 Request::Credit { .. } | Request::Supply => {
                     return Err(WireError::Protocol("a flow control frame before any open request"));
@@ -292,7 +348,7 @@ impl<P: Provider> Connection<P> {
                 }
             };
             if gone {
-                return Ok(());
+                return Ok(false);
             }
         }
     }
@@ -312,7 +368,7 @@ impl<P: Provider> Connection<P> {
         next.await
     }
 
-    /// Opens a task: all that this connection is for from now on.
+    /// Serves an opening until the client sends a Hello. Any other end is an error.
     async fn open(mut self, mut feed: Feed, reader: &mut Reader) -> Result<(), WireError> {
         let (under_way, supply) = (self.under_way.take(), Pending::default());
         let requests = feed.supply.take().expect("a feed is served once");
@@ -321,12 +377,15 @@ impl<P: Provider> Connection<P> {
             if let Some(under_way) = under_way {
                 self.lanes.mark(&under_way).await;
             }
-            // The client closes when it has read all of it.
+            // The client closes or sends a Hello when it has read all of it.
             std::future::pending().await
         };
         let granting = async {
             loop {
                 let (header, payload) = read_frame(reader, MAX_REQUEST_BYTES).await?;
+                if header.kind == Kind::Hello {
+                    return Ok(());
+                }
                 match Request::parse(header, &payload)? {
                     Request::Credit { bytes } => self.lanes.credit.grant(bytes),
                     Request::Supply => supply.receive(header, payload).await,

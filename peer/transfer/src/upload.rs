@@ -45,14 +45,14 @@ pub(crate) struct Joined {
     pub is_ordered: bool,
 }
 
-/// Sends until all senders are gone or a socket fails. While others have joined it, this connection carries only the demand lane, so
+/// Sends until all senders are gone, and returns the socket. While others have joined it, this connection carries only the demand lane, so
 /// that a container's read waits behind no bulk data.
 pub(crate) async fn write_lanes(
     mut lanes: LaneReceivers,
     mut output: Output,
     Joined { mut slots, mut members, is_ordered }: Joined,
     provider: Arc<impl Provider>,
-) -> Result<(), WireError> {
+) -> Result<Output, WireError> {
     let (is_direct, upload) = (output.direct.is_some(), output.upload.clone());
     // Under an upload limit frames are copied, so that they can be paid for in portions.
     let takes_regions = || is_direct && upload.portion() == usize::MAX;
@@ -95,8 +95,7 @@ pub(crate) async fn write_lanes(
         }
         output.send_batch(batch, &*provider).await?;
     }
-    drop((slot, slots));
-    output.close().await
+    Ok(output)
 }
 
 /// The socket of a connection, and the limits on writing to it.

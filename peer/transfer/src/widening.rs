@@ -65,7 +65,7 @@ pub(crate) struct WidthShare {
 /// A connection's reader, which measures its waits for bytes that the server has.
 #[derive(Debug)]
 pub(crate) struct Metered {
-    reader: Reader,
+    pub reader: Reader,
     traffic: Option<Arc<Traffic>>,
     is_joined: bool,
     is_in_frame: bool,

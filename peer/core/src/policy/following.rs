@@ -4,6 +4,10 @@ use std::time::Duration;
 
 /// A parent that has not greeted after this long is unreachable.
 pub const PARENT_GREETS: Duration = Duration::from_secs(3);
+/// The connection of a finished opening is reused until this long after its handshake, and then closed. Only a handshake checks a certificate's expiry.
+pub const REUSE_CONNECTION_FOR: Duration = Duration::from_secs(5);
+/// The largest content whose connection is reused. The next opening has to wait behind pieces that the index has overtaken.
+pub const REUSE_CONNECTION_BYTES: u64 = 256 << 10;
 /// The interval at which a peer that works on a task says so, while it has nothing else to say.
 pub const WORKING_EVERY: Duration = Duration::from_secs(1);
 /// A parent that says nothing for this long hangs, or follows a peer that does.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
-use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
+use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, REUSE_CONNECTION_BYTES, SILENT_PARENT};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging};
-use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, ParentWidth, Supply};
+use d7y_transfer::{AccessKey, Grant, Open, OpenPool, OpenStream, Opened, ParentWidth, Supply};
 use d7y_types::{Content, FailureCode, Moment, Sha256Digest, TaskId};
 use parking_lot::Mutex;
 
@@ -44,6 +44,7 @@ struct Following<'a> {
 pub struct Upstream {
     pub identity: Identity,
     pub width: ParentWidth,
+    pub pool: OpenPool,
     pub seeds: Arc<SeedBook>,
     pub decoding: Decoding,
     pub fetcher: Fetcher,
@@ -111,8 +112,7 @@ impl Upstream {
         let relay = relay.filter(|_| !reporter.is_placed_behind(&parent.address));
         let supplies = parent.seed && can_be_supplied(content);
         let open = Open { from, grant, relay, index_only, supplies, ..self.open_in_zone(content).await };
-        let connected =
-            OpenStream::connect_with(&*parent.address, &self.identity, &open, key, PARENT_GREETS).await;
+        let connected = self.pool.open(&*parent.address, &open, key, PARENT_GREETS).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
         stream.widen(&self.width, parent.address.to_string());
         self.tell(content.task(), Headway::Reached).await;
@@ -144,6 +144,9 @@ impl Upstream {
         };
         // The next parent continues the same staging files, so no write may still be running.
         let _ = staged.flush().await;
+        if content.bytes().is_some_and(|bytes| bytes <= REUSE_CONNECTION_BYTES) {
+            self.pool.keep(stream).await;
+        }
         let sealed = sealed?;
         let ready = self.take(parent, content, staging, sealed.clone()).await?;
         if is_free && (content.is_blob() || content.is_anonymous_at_hub()) {

@@ -25,9 +25,11 @@ use std::time::{Duration, Instant};
 use d7y_chassis::quotas::Party;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::FileAccess;
+use d7y_peer_core::policy::REUSE_CONNECTION_FOR;
 use d7y_peer_core::{Headway, Kind, Signs, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
+use d7y_transfer::OpenPool;
 use d7y_types::{Content, FailureCode, Sha256Digest, TaskId};
 use tokio::sync::watch;
 
@@ -78,6 +80,7 @@ impl Opener {
     ) -> Arc<Self> {
         let EngineParts { config, identity, cluster, seeds, metrics, rates, tasks, .. } = parts.clone();
         let upstream = Upstream {
+            pool: OpenPool::new(identity.clone(), REUSE_CONNECTION_FOR),
             identity,
             seeds,
             decoding: downloader.decoding().clone(),

@@ -10,5 +10,6 @@ mod fetch;
 mod hostile;
 mod joins;
 mod open;
+mod pool;
 mod raw;
 mod wires;

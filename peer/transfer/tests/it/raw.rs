@@ -16,6 +16,7 @@ pub const GET: u8 = 4;
 pub const CREDIT: u8 = 8;
 pub const STAGED: u8 = 16;
 pub const INDEX: u8 = 17;
+pub const INDEX_END: u8 = 18;
 pub const FAILED: u8 = 19;
 pub const FRAME: u8 = 20;
 pub const MISSING: u8 = 21;
