@@ -28,7 +28,7 @@ function stateOf({ revoked_at, expired_at }: Host, offline?: OfflinePeer) {
 
 function Joined() {
   const mayWrite = useMay("write hosts");
-  const offline = useOffline().data ?? [];
+  const { data: offline = [], error } = useOffline();
   const hosts = usePaged<Host[]>("hosts", { search: useParam("search")[0], sort: "name" });
   const revoke = ({ name }: Host) => (
     <Delete path={`hosts/${encodeURIComponent(name)}`} verb={t("Revoke")}>
@@ -42,6 +42,7 @@ function Joined() {
       <div>
         <Search hint={t("Name or role")} />
       </div>
+      {error && hosts.data && <Note>{t("Offline hosts are not marked: {0}", error.message)}</Note>}
       <Loaded of={hosts}>
         {(rows) => (
           <Rows

@@ -57,6 +57,17 @@ export function UsersPage() {
 function UserActions({ user }: { user: User }) {
   const [path, me, reach, isEnabled] = [`users/${user.id}`, useUser(), useReach(), user.state === "enable"];
   const reset = async () => (await change<{ password: string }>("POST", `${path}/password`)).password;
+  const resetButton = !user.provider && user.id !== me?.id && (
+    <Ask verb={t("Reset password")} look={IN_ROW} danger submit={reset}>
+      <Text>{t("The password of {0} will stop working, and their sessions will end.", user.name)}</Text>
+      <Note>{t("A password is generated and shown once.")}</Note>
+    </Ask>
+  );
+  // The manager keeps one enabled local root of all clusters.
+  const roots = useAll<User>("users")?.filter(
+    (one) => one.role === "root" && one.state === "enable" && !one.provider && !one.clusters,
+  );
+  if (roots?.length === 1 && roots[0].id === user.id) return resetButton || <Note>{t("The last root user")}</Note>;
   return (
     <Group gap="xs">
       {!user.provider && (
@@ -69,12 +80,7 @@ function UserActions({ user }: { user: User }) {
           )}
         </Edit>
       )}
-      {!user.provider && user.id !== me?.id && (
-        <Ask verb={t("Reset password")} look={IN_ROW} danger submit={reset}>
-          <Text>{t("The password of {0} will stop working, and their sessions will end.", user.name)}</Text>
-          <Note>{t("A password is generated and shown once.")}</Note>
-        </Ask>
-      )}
+      {resetButton}
       <Edit<User>
         path={path}
         verb={isEnabled ? t("Disable") : t("Enable")}

@@ -56,7 +56,8 @@ function labelled(error: Error, form: HTMLFormElement) {
   if (!(error instanceof Refused && error.field)) return error;
   const { field, message } = error;
   const inputs = [form, document.body].flatMap((part) => [...part.querySelectorAll<HTMLInputElement>("[name]")]);
-  const input = [field, ...field.split(/\W+/).toReversed()].flatMap((key) => inputs.filter(({ name }) => name === key))[0];
+  const keys = field.match(/\w+/g) ?? [];
+  const input = [keys.join("."), ...keys.toReversed()].flatMap((key) => inputs.filter(({ name }) => name === key))[0];
   const label = (input?.labels?.[0] ?? input?.querySelector("legend"))?.firstChild?.textContent;
   return new Error(`${label ?? field}: ${message}`);
 }
