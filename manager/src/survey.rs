@@ -29,6 +29,8 @@ pub(crate) const EVERY: Duration = Duration::from_secs(5);
 const SAMPLES: usize = 720;
 /// Of people, to schedulers, at once.
 const QUESTIONS: usize = 16;
+pub(crate) const NO_SCHEDULER: &str =
+    "no scheduler is connected to the manager; start d7y-scheduler, or check its manager.address";
 
 #[derive(Debug)]
 pub(crate) struct Survey {
@@ -154,6 +156,21 @@ impl Survey {
         self.began.elapsed() < EVERY * 3
     }
 
+    /// A reason for each shown cluster that has none of these schedulers. A cluster that is not in use is left out, so that
+    /// it does not make every figure of the others unknown.
+    pub fn unscheduled(&self, schedulers: &[&member::Model], is_shown: impl Fn(i64) -> bool) -> Vec<String> {
+        if !schedulers.iter().any(|row| is_shown(row.cluster_id)) {
+            return vec![NO_SCHEDULER.to_owned()];
+        }
+        let (surveyed, offline) = (self.clusters(), self.offline());
+        let is_lacking = |id: i64| {
+            schedulers.iter().all(|row| row.cluster_id != id)
+                && (surveyed.contains_key(&id) || offline.iter().any(|peer| peer.cluster_id == id))
+        };
+        let lacking = surveyed.rows.iter().filter(|row| is_shown(row.id) && is_lacking(row.id));
+        lacking.map(|row| format!("cluster {}: {NO_SCHEDULER}", row.name)).collect()
+    }
+
     pub async fn look(&self, rows: Vec<cluster::Model>, schedulers: Vec<member::Model>, now: Timestamp) {
         let answers = join_all(schedulers.iter().map(|scheduler| self.census(scheduler))).await;
         self.take(rows, schedulers.into_iter().zip(answers).collect(), now);
@@ -276,6 +293,14 @@ impl Cluster {
         cluster
     }
 
+    /// The reason why its peers and totals are not all known.
+    pub fn unknown(&self) -> Option<String> {
+        match self.problems.iter().find(|problem| problem.kind == Trouble::SchedulerUnreachable) {
+            Some(problem) => Some(unreachable_scheduler(&problem.detail)),
+            None => self.schedulers.is_empty().then(|| NO_SCHEDULER.to_owned()),
+        }
+    }
+
     pub fn peer(&self, name: &str) -> Option<(&Peer, &member::Model)> {
         let (peer, scheduler) =
             &self.peers[self.peers.binary_search_by_key(&name, |(peer, _)| &peer.name).ok()?];
@@ -348,6 +373,11 @@ impl Sum {
             *sum = sum.saturating_add(*count);
         }
     }
+}
+
+/// `detail` names the scheduler and the error.
+pub(crate) fn unreachable_scheduler(detail: &str) -> String {
+    format!("the manager cannot query the scheduler {detail}")
 }
 
 /// The sum of the clusters' histories, the oldest first.

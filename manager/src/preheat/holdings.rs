@@ -6,7 +6,7 @@ use d7y_manager_db::entity::member;
 use d7y_proto::observe::{Holder, LocateRequest};
 use d7y_types::{Content, FileRef, Sha256Digest};
 
-use crate::survey::Survey;
+use crate::survey::{NO_SCHEDULER, Survey, unreachable_scheduler};
 
 /// Peers do not announce files of up to this size (`docs/adr/0020`).
 const UNANNOUNCED_BYTES: u64 = 64 << 10;
@@ -28,13 +28,13 @@ impl Holdings {
     pub async fn ask(survey: &Survey, schedulers: &[member::Model], layers: &[Content]) -> Self {
         let mut holdings = Self::of(layers);
         let tasks = holdings.tasks();
-        holdings.silent = schedulers.is_empty().then(|| "the cluster has no scheduler".to_owned());
+        holdings.silent = schedulers.is_empty().then(|| NO_SCHEDULER.to_owned());
         for scheduler in schedulers {
             for tasks in tasks.chunks(LocateRequest::MAX_TASKS) {
                 match survey.locate(scheduler, tasks.iter().map(|task| task.0.to_vec()).collect()).await {
                     Ok(holders) => holdings.add(tasks, holders),
                     Err(why) => {
-                        holdings.silent = Some(format!("{}: {why}", scheduler.name));
+                        holdings.silent = Some(unreachable_scheduler(&format!("{}: {why}", scheduler.name)));
                         break;
                     }
                 }

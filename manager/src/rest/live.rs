@@ -10,7 +10,7 @@ use d7y_origin::image::{ImageName, Platform};
 use d7y_proto::observe::{Holder, LocateRequest, Peer, Task, Vitals};
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::future::join_all;
-use http::{StatusCode, Uri};
+use http::{HeaderMap, StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::offline;
 use super::pages::{Page, PageQuery};
 use super::tenure::{HolderReports, PeerTenure};
+use super::{offline, preheated};
 use crate::auth::pace::Cost;
 use crate::auth::reach::Reach;
 use crate::manager::App;
@@ -50,8 +50,10 @@ struct LiveCluster {
     id: i64,
     name: String,
     schedulers: Vec<LiveMember>,
-    seeds: Sum,
-    nodes: Sum,
+    /// The reason why the cluster's peers are not all known. If it is set, `seeds` and `nodes` are null, and `zones` is empty.
+    unknown: Option<String>,
+    seeds: Option<Sum>,
+    nodes: Option<Sum>,
     /// The 64 zones with the most peers.
     zones: Vec<Zone>,
     /// Known nodes and seeds that are connected to no scheduler. `/api/v1/peers/offline` lists them.
@@ -84,13 +86,13 @@ pub(super) struct LivePeer {
 pub(super) struct Inspected {
     #[serde(flatten)]
     peer: LivePeer,
-    /// The reason why the peer did not respond.
+    /// The reason why the peer did not respond. Its figures are then null, and its lists are empty.
     silent: Option<String>,
     /// Names of the peers that it downloads from.
     parents: Vec<String>,
     /// The 500 most recently used tasks.
     tasks: Vec<Task>,
-    task_count: u64,
+    task_count: Option<u64>,
     // Not taken apart here: it is the peer's word, and could take many times its size.
     /// Its recent container starts, as `d7y why -o json` prints them. Null if no snapshotter responds.
     #[schemars(with = "Value")]
@@ -106,6 +108,12 @@ pub(super) struct LiveImage {
     name: String,
     /// The digest of the image's manifest.
     manifest: String,
+    /// The digest that the name has now: that of the image's index, or else of its manifest.
+    digest: String,
+    /// The digest that the name had at its last preheat, if that was another one.
+    moved_from: Option<String>,
+    /// Id of the last successful job that preheated this manifest under this name.
+    preheat_job_id: Option<i64>,
     /// The image's layers, starting with the base layer.
     layers: Vec<LiveLayer>,
 }
@@ -123,12 +131,13 @@ pub(super) struct LiveHolders {
     /// One page of the peers that have these tasks.
     holders: Vec<LiveHolder>,
     /// Number of peers that have any part of these tasks.
-    count: usize,
+    count: Option<usize>,
     /// Number of peers that have all of these tasks completely.
-    whole: usize,
+    whole: Option<usize>,
     /// For each task, the number of peers with a complete copy.
-    copies: Vec<u64>,
-    /// Schedulers that could not be queried, with the reason.
+    copies: Vec<Option<usize>>,
+    /// Schedulers that are missing or could not be queried, with the reason. If there is one, the numbers are lower bounds, and
+    /// null in place of 0.
     silent: Vec<String>,
     /// Retention on the five holders with the least free space, ordered by nearest eviction.
     tenures: Vec<PeerTenure>,
@@ -195,19 +204,26 @@ impl Overview {
             let seen = surveyed.get(&row.id).unwrap_or(&unseen);
             let offline: Vec<_> = offline.iter().filter(|peer| peer.cluster_id == row.id).collect();
             let mut problems: Vec<_> = seen.problems.iter().take(MAX_PROBLEMS).cloned().collect();
-            problems.extend(offline::problem(&offline));
+            // Without a scheduler, every peer appears offline although nothing is wrong with it.
+            let is_unscheduled = problems.iter().any(|problem| problem.kind == Trouble::NoScheduler);
+            let of_offline = offline::problem(&offline).filter(|_| !is_unscheduled);
+            let problem_count = seen.problems.len() + usize::from(of_offline.is_some());
+            problems.extend(of_offline);
             problems.sort_by_key(|problem| problem.kind);
             problems.truncate(MAX_PROBLEMS);
+            let unknown = seen.unknown();
+            let known = unknown.is_none().then_some(seen);
             LiveCluster {
                 id: row.id,
                 name: row.name.clone(),
-                zones: seen.zones.clone(),
+                zones: known.map(|seen| seen.zones.clone()).unwrap_or_default(),
                 schedulers: seen.schedulers.iter().map(LiveMember::from).collect(),
-                seeds: seen.seeds,
-                nodes: seen.nodes,
+                unknown,
+                seeds: known.map(|seen| seen.seeds),
+                nodes: known.map(|seen| seen.nodes),
                 offline: offline.len(),
                 problems,
-                problem_count: seen.problems.len() + usize::from(!offline.is_empty()),
+                problem_count,
             }
         });
         let clusters = clusters.collect();
@@ -222,10 +238,13 @@ impl Overview {
     }
 }
 
-pub(super) async fn throughput(Call { app, caller }: Call, Query(of): Query<OfCluster>) -> Json<Vec<Sample>> {
+pub(super) async fn throughput(
+    Call { app, caller }: Call,
+    Query(of): Query<OfCluster>,
+) -> (HeaderMap, Json<Vec<Sample>>) {
     let surveyed = app.survey.clusters();
     let shown = surveyed.iter().filter(|(id, _)| is_shown(**id, &caller, of.cluster));
-    Json(survey::throughput(shown.map(|(_, cluster)| cluster)))
+    (gaps(&app, &caller, of.cluster), Json(survey::throughput(shown.map(|(_, cluster)| cluster))))
 }
 
 pub(super) async fn peers(
@@ -233,7 +252,7 @@ pub(super) async fn peers(
     Query(which): Query<WhichPeers>,
     page: PageQuery,
     uri: Uri,
-) -> Page<LivePeer> {
+) -> (HeaderMap, Page<LivePeer>) {
     let surveyed = app.survey.clusters();
     let fits = |peer: &Peer| {
         [&peer.name, &peer.address]
@@ -247,14 +266,25 @@ pub(super) async fn peers(
     };
     let found: Vec<_> = surveyed.order(which.sort).iter().copied().filter(is_found).collect();
     let shown = page.of(&found).iter().map(|place| LivePeer::new(place.cluster, surveyed.peer_at(*place)));
-    page.answer(&uri, &shown.collect::<Vec<_>>(), found.len() as u64)
+    (gaps(&app, &caller, which.cluster), page.answer(&uri, &shown.collect::<Vec<_>>(), found.len() as u64))
+}
+
+/// The header that names the schedulers which the last survey lacks.
+fn gaps(app: &App, caller: &Caller, wanted: Option<i64>) -> HeaderMap {
+    let surveyed = app.survey.clusters();
+    let shown =
+        || surveyed.iter().filter(|(id, _)| is_shown(**id, caller, wanted)).map(|(_, cluster)| cluster);
+    let schedulers: Vec<_> = shown().flat_map(|cluster| &cluster.schedulers).collect();
+    let mut reasons = app.survey.unscheduled(&schedulers, |id| is_shown(id, caller, wanted));
+    reasons.extend(shown().filter(|cluster| !cluster.schedulers.is_empty()).filter_map(Cluster::unknown));
+    offline::incomplete(&reasons)
 }
 
 fn is_shown(cluster: i64, to: &Caller, wanted: Option<i64>) -> bool {
     to.reach.has(cluster) && wanted.is_none_or(|wanted| wanted == cluster)
 }
 
-/// Asks the peer itself; when it does not answer, `silent` says why, beside what its heartbeats told.
+/// Asks the peer itself. If it does not answer, `silent` says why.
 pub(super) async fn peer(
     Call { app, caller }: Call,
     Path((id, name)): Path<(i64, String)>,
@@ -262,21 +292,38 @@ pub(super) async fn peer(
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let surveyed = app.survey.clusters();
     let missing = || ApiError::not_found("no such peer is connected to a scheduler of this cluster");
-    let cluster = surveyed.get(&id).filter(|_| caller.reach.has(id)).ok_or_else(missing)?;
-    let (peer, scheduler) = cluster.peer(&name).ok_or_else(missing)?;
+    if !caller.reach.has(id) || surveyed.rows.iter().all(|row| row.id != id) {
+        return Err(missing());
+    }
+    let unseen = Cluster::default();
+    let cluster = surveyed.get(&id).unwrap_or(&unseen);
+    let Some((peer, scheduler)) = cluster.peer(&name) else {
+        offline::refuse_if_offline(&app, id, &name).await?;
+        return Err(cluster
+            .unknown()
+            .map_or_else(missing, |why| ApiError::new(StatusCode::FAILED_DEPENDENCY, why)));
+    };
     let report = match peer.vitals.as_ref().is_some_and(|vitals| vitals.version.is_empty()) {
         true => Err("the peer's version is too old for this request; upgrade it".to_owned()),
-        false => app.survey.inspect(scheduler, name).await,
+        false => app.survey.inspect(scheduler, name.clone()).await.map_err(|why| {
+            format!("failed to query the peer through the scheduler {}: {why}", scheduler.name)
+        }),
     };
+    let mut peer = LivePeer::new(id, peer);
+    if report.is_err() {
+        // The last survey may be older than the peer's death.
+        offline::refuse_if_offline(&app, id, &name).await?;
+        (peer.peer.vitals, peer.peer.per_second) = (None, None);
+    }
     let (silent, report) = (report.as_ref().err().cloned(), report.unwrap_or_default());
     let addresses: HashSet<_> = report.parents.split(' ').take(MAX_PARENTS).collect();
     let parents = cluster.peers.iter().filter(|(other, _)| addresses.contains(&*other.address));
     Ok(Json(Inspected {
-        peer: LivePeer::new(id, peer),
+        peer,
+        task_count: silent.is_none().then_some(report.task_count),
         silent,
         parents: parents.map(|(parent, _)| parent.name.clone()).collect(),
         tasks: report.tasks,
-        task_count: report.task_count,
         starts: RawValue::from_string(report.starts).ok(),
         doctor: RawValue::from_string(report.doctor).ok(),
     }))
@@ -295,8 +342,14 @@ pub(super) async fn image(
     let platform = platform.map_err(|error| ApiError::bad(format!("{error}")))?;
     let image = app.resolve(Reader::of_user(ANY_JOB, Keyring::of(&caller.reach)), &name, &platform).await;
     let image = image.map_err(|error| ApiError::new(StatusCode::FAILED_DEPENDENCY, error.sentence()));
+    let earlier = preheated::jobs_named(&app, &caller, &name.to_string()).await?;
     let view = image.map(|image| LiveImage {
         name: name.to_string(),
+        digest: image.root.to_string(),
+        moved_from: preheated::last_digest(&earlier)
+            .filter(|last| *last != image.root)
+            .map(|last| last.to_string()),
+        preheat_job_id: preheated::last_success(&earlier, &image.manifest.to_string()),
         manifest: image.manifest.to_string(),
         layers: image.layers.iter().map(LiveLayer::from).collect(),
     });
@@ -315,24 +368,21 @@ pub(super) async fn holders(
         .filter(|tasks| tasks.len() <= LocateRequest::MAX_TASKS)
         .ok_or_else(|| ApiError::bad("tasks must be 1 to 128 comma-separated digests (sha256:...)"))?;
     let surveyed = app.survey.clusters();
-    let clusters: Vec<_> = surveyed.iter().filter(|(id, _)| caller.reach.has(**id)).collect();
-    let schedulers: Vec<_> = clusters.iter().flat_map(|(_, cluster)| &cluster.schedulers).collect();
+    let mut schedulers: Vec<_> = surveyed.values().flat_map(|cluster| &cluster.schedulers).collect();
+    schedulers.retain(|scheduler| caller.reach.has(scheduler.cluster_id));
     let answers =
         join_all(schedulers.iter().map(|scheduler| app.survey.locate(scheduler, tasks.clone()))).await;
-    let (mut all, mut silent) = (Vec::new(), Vec::new());
+    let (mut all, mut silent) = (Vec::new(), app.survey.unscheduled(&schedulers, |id| caller.reach.has(id)));
     for (&member::Model { cluster_id, ref name, .. }, answer) in schedulers.into_iter().zip(answers) {
         match answer {
             Ok(holders) => all.extend(holders.into_iter().map(|holder| LiveHolder { cluster_id, holder })),
-            Err(error) => silent.push(format!("{name}: {error}")),
+            Err(error) => silent.push(survey::unreachable_scheduler(&format!("{name}: {error}"))),
         }
-    }
-    if clusters.is_empty() || clusters.iter().any(|(_, cluster)| cluster.schedulers.is_empty()) {
-        silent.push("a cluster has no scheduler".to_owned());
     }
     // Each scheduler knows only some of a peer's tasks.
     all.sort_by(|a, b| a.key().cmp(&b.key()));
     all.dedup_by(|other, kept| kept.absorb(other));
-    let mut copies = vec![0_u64; tasks.len()];
+    let mut copies = vec![0_usize; tasks.len()];
     for place in all.iter().flat_map(|row| &row.holder.complete) {
         if let Some(count) = copies.get_mut(*place as usize) {
             *count += 1;
@@ -341,11 +391,12 @@ pub(super) async fn holders(
     let whole = all.iter().filter(|row| row.holder.complete.len() == tasks.len()).count();
     let reports = HolderReports::of_the_fullest(&app, all.iter().map(LiveHolder::key).collect()).await;
     let tenures = reports.tenures(&located.tasks.split(',').map(str::to_owned).collect());
+    let known = |count: usize| (count > 0 || silent.is_empty()).then_some(count);
     Ok(Json(LiveHolders {
         holders: page.of(&all).to_vec(),
-        count: all.len(),
-        whole,
-        copies,
+        count: known(all.len()),
+        whole: known(whole),
+        copies: copies.into_iter().map(known).collect(),
         silent,
         tenures,
     }))

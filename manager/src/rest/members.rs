@@ -2,12 +2,15 @@
 
 use d7y_manager_db::entity::{member, peer};
 use d7y_manager_db::{Kind, PeerRole, Timestamp};
+use http::HeaderMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::access::Call;
+use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::{Paged, time};
+use super::offline;
+use super::pages::{Page, Paged, time};
 use crate::manager::App;
 
 #[derive(Serialize, JsonSchema)]
@@ -108,7 +111,12 @@ pub(super) async fn seed_peers(Call { app, caller }: Call, listing: Listing<Seed
     Ok(listing.cut(alive.filter(|row| caller.reach.has(row.cluster_id)).map(view)))
 }
 
-pub(super) async fn peers(Call { app, caller }: Call, listing: Listing<PeerView>) -> Paged<PeerView> {
+pub(super) async fn peers(
+    Call { app, caller }: Call,
+    listing: Listing<PeerView>,
+) -> Result<(HeaderMap, Page<PeerView>), ApiError> {
+    let mut schedulers = app.alive(Kind::Scheduler).await?;
+    let headers = offline::unscheduled(&app, &caller, &schedulers, listing.selection());
     let view = |row: peer::Model| PeerView {
         host: HostPart::new(row.id, row.name, &row.address, row.created_at),
         kind: match row.role {
@@ -118,13 +126,13 @@ pub(super) async fn peers(Call { app, caller }: Call, listing: Listing<PeerView>
         scheduler_cluster_id: row.cluster_id,
     };
     if listing.selection().is_plain() {
-        let mut schedulers = app.alive(Kind::Scheduler).await?;
         schedulers.retain(|row| caller.reach.has(row.cluster_id));
         let (rows, total) = app.db.page_of_peers(&schedulers, listing.selection()).await?;
-        return Ok(listing.answer(rows.into_iter().map(view), total));
+        return Ok((headers, listing.answer(rows.into_iter().map(view), total)));
     }
     // The database does not have `ip`, `port` and `type` as they are shown.
-    Ok(listing.cut(app.peers().await?.into_iter().filter(|row| caller.reach.has(row.cluster_id)).map(view)))
+    let shown = app.peers().await?.into_iter().filter(|row| caller.reach.has(row.cluster_id));
+    Ok((headers, listing.cut(shown.map(view))))
 }
 
 impl MemberView {

@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use axum::extract::Query;
 use d7y_manager_db::entity::{cluster, job, member};
-use d7y_manager_db::{Kind, PlacementState, Selection, Stored};
+use d7y_manager_db::{JobState, Kind, PlacementState, Selection, Stored};
 use d7y_origin::image::ImageName;
+use d7y_types::Sha256Digest;
 use futures_util::future::join_all;
 use http::Uri;
 use schemars::JsonSchema;
@@ -27,10 +28,12 @@ const MAX_NAMES: usize = 100;
 const MAX_IMAGE_CHARS: usize = 255;
 /// The newest manifests or lists of files of one name that a removal covers.
 const MAX_REMOVED_VARIANTS: usize = 64;
+/// Other names of `docker.io`.
+const HUB_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct PreheatedQuery {
-    /// Return only the image or files that were preheated under this name.
+    /// Return only the image or files that were preheated under this name. An image without a tag gives all its tags.
     #[serde(default)]
     image: String,
 }
@@ -45,16 +48,18 @@ pub(super) struct Preheated {
     cluster: String,
     /// Id of the last job that preheated it.
     job_id: i64,
+    /// Id of the user who started that job.
+    user_id: i64,
     /// State of that job.
     state: String,
     preheated_at: String,
     /// Peers that have all of it now. Files of up to 64 KiB are not tracked, and are assumed to be present.
-    whole: usize,
-    /// Number of peers with a partial copy.
-    partial: usize,
+    whole: Option<usize>,
+    /// Number of peers with a partial copy. Null if `silent` is set.
+    partial: Option<usize>,
     /// The first 100 peers with a complete copy.
     holders: Vec<String>,
-    /// Set if a scheduler could not be queried, in which case there may be more holders.
+    /// Set if a scheduler is missing or could not be queried. There may then be more holders, and `whole` is null in place of 0.
     silent: Option<String>,
     /// Retention on the holders, ordered by nearest eviction. For each page, only the five holders with the least free space are queried.
     tenures: Vec<PeerTenure>,
@@ -107,7 +112,9 @@ pub(super) async fn list(
 /// The content that earlier jobs have preheated under this name, one variant for each manifest or list of files.
 pub(super) async fn content_named(app: &App, caller: &Caller, name: &str) -> Result<JobContent, ApiError> {
     let (mut all, mut seen) = (JobContent::default(), HashSet::new());
-    for (job, terms) in jobs_named(app, caller, name).await?.into_iter().filter(|_| !name.is_empty()) {
+    for (job, terms) in
+        jobs_named(app, caller, &in_full(name)).await?.into_iter().filter(|_| !name.is_empty())
+    {
         let manifests =
             Vec::from_iter(terms.resolution.variants.iter().map(|variant| variant.manifest.clone()));
         if all.variants().len() < MAX_REMOVED_VARIANTS && seen.insert((job.manifest.clone(), manifests)) {
@@ -121,19 +128,71 @@ pub(super) async fn content_named(app: &App, caller: &Caller, name: &str) -> Res
     Ok(all)
 }
 
-/// The preheats of this name whose content is known, the newest first. An empty name gives all.
-async fn jobs_named(app: &App, caller: &Caller, name: &str) -> Result<Vec<(job::Model, Terms)>, ApiError> {
-    let wanted = name.parse::<ImageName>().map_or_else(|_| name.to_owned(), |name| name.to_string());
+/// The preheats of this name whose content is known, the newest first. An empty name gives all, and an image without a tag all its tags.
+pub(super) async fn jobs_named(
+    app: &App,
+    caller: &Caller,
+    name: &str,
+) -> Result<Vec<(job::Model, Terms)>, ApiError> {
+    // Only a name without a tag or digest stays valid with one more tag.
+    let (image, is_repository) = (canonical(name), canonical(&format!("{name}:x")).is_some());
+    let wanted = in_full(name);
+    // The part that all spellings of the name share.
+    let shared = match &image {
+        Some(image) if is_repository => image.repository.trim_start_matches("library/"),
+        Some(_) => wanted.rsplit(['/', '@']).next().unwrap_or(name),
+        None => name,
+    };
     let search: String =
-        wanted.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
+        shared.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
     let newest =
         Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, NEWEST_JOBS) };
     let (jobs, _) = app.db.jobs(caller.reach.ids(), &newest).await?;
     let preheats = jobs.into_iter().filter(|job| job.manifest.is_some() && !is_removal(job));
-    let has_name = |args: &PreheatArgs| wanted.is_empty() || args.has_name(&wanted);
+    let is_same = |(image, other): (&ImageName, ImageName)| {
+        image.registry == other.registry
+            && image.repository == other.repository
+            && (is_repository || image.version == other.version)
+    };
+    let has_name = |args: &PreheatArgs| {
+        let other = canonical(&args.url).filter(|_| args.kind.is_image());
+        wanted.is_empty() || args.has_name(&wanted) || image.as_ref().zip(other).is_some_and(is_same)
+    };
     Ok(preheats
         .filter_map(|job| Terms::of(&job).filter(|terms| has_name(&terms.args)).map(|terms| (job, terms)))
         .collect())
+}
+
+/// The digest that the name had at the newest of these jobs.
+pub(super) fn last_digest(jobs: &[(job::Model, Terms)]) -> Option<Sha256Digest> {
+    jobs.first()?.1.resolution.root
+}
+
+/// The newest of these jobs that has preheated the manifest successfully.
+pub(super) fn last_success(jobs: &[(job::Model, Terms)], manifest: &str) -> Option<i64> {
+    let has_manifest = |job: &job::Model, terms: &Terms| match &terms.resolution.variants[..] {
+        [] => job.manifest.as_deref() == Some(manifest),
+        variants => variants.iter().any(|variant| variant.manifest == manifest && !variant.is_unused),
+    };
+    jobs.iter()
+        .find(|(job, terms)| job.state == JobState::Success && has_manifest(job, terms))
+        .map(|(job, _)| job.id)
+}
+
+/// An image's name with its registry and tag. Other names are unchanged.
+fn in_full(name: &str) -> String {
+    name.parse::<ImageName>().map_or_else(|_| name.to_owned(), |name| name.to_string())
+}
+
+/// One spelling for all equivalent names of an image.
+fn canonical(name: &str) -> Option<ImageName> {
+    let mut image: ImageName = name.parse().ok()?;
+    image.registry.make_ascii_lowercase();
+    if HUB_ALIASES.contains(&image.registry.as_str()) {
+        "docker.io".clone_into(&mut image.registry);
+    }
+    // Parsing adds `library/` for Docker Hub.
+    image.to_string().parse().ok()
 }
 
 fn brought<'a>(jobs: &'a [(job::Model, Terms)], clusters: &'a [cluster::Model]) -> Vec<Brought<'a>> {
@@ -170,16 +229,18 @@ async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) ->
         true => finished_peers(app, job.id, cluster.id).await?.into_iter().collect(),
         false => holdings.peers().filter(|(_, is_whole)| *is_whole).map(|(peer, _)| peer.clone()).collect(),
     };
+    let is_known = holdings.silent().is_none();
     Ok(Preheated {
         url: brought.url.clone(),
         platform: brought.platform.clone(),
         manifest: brought.manifest.clone(),
         cluster: cluster.name.clone(),
         job_id: job.id,
+        user_id: job.user_id,
         state: job.state.to_value(),
         preheated_at: time(job.updated_at),
-        whole: whole.len(),
-        partial: holdings.peers().filter(|(_, is_whole)| !is_whole).count(),
+        whole: (is_known || !whole.is_empty()).then_some(whole.len()),
+        partial: is_known.then(|| holdings.peers().filter(|(_, is_whole)| !is_whole).count()),
         holders: whole.into_iter().take(MAX_NAMES).collect(),
         silent: holdings.silent().map(str::to_owned),
         tenures: Vec::new(),

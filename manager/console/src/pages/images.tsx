@@ -1,52 +1,60 @@
-import { Alert, Button, Group, TextInput, type TextInputProps, Title } from "@mantine/core";
-import { Fragment, useState } from "react";
+import { Alert, Button, Group, Text, TextInput, type TextInputProps, Title } from "@mantine/core";
+import { useSessionStorage } from "@mantine/hooks";
+import { Fragment } from "react";
+import { mutate } from "swr";
 import { Link, useLocation } from "wouter";
-import { query, request, useLive, useMay, usePaged, useParam } from "../api";
+import { ONCE, query, useLive, useMay, usePaged, useParam } from "../api";
 import { bytes, short, sum } from "../format";
 import { t } from "../i18n";
 import { roleOf } from "./peers";
-import { CachedContent, MAX_TASKS, PreheatedContent } from "../parts/contents";
+import { CachedContent, Causes, MAX_TASKS, PreheatedContent, RemoveContent, counted, namesFiles } from "../parts/contents";
 import { type Fields, Form } from "../parts/forms";
-import { Loaded, Note, Page, Rows, Section, ToPeer } from "../parts/layout";
+import { Loaded, Note, Page, Rows, Section, To, ToPeer } from "../parts/layout";
 import { TENURE } from "../parts/tenure";
 import { Strip } from "../parts/traffic";
 import type { Holders, Image, Job, Layer } from "../types";
 
-/** Harbor names an image by the URL of its manifest. */
-export const namesFiles = (name: string) =>
-  name.includes("://") && !name.startsWith("oci://") && !/\/v2\/.+\/manifests\//.test(name);
+export { namesFiles };
 
-/** Only a click asks a registry: a link that somebody else has made does not. */
+/** Only a click asks a registry: a link that somebody else has made does not. The tab remembers the click across a reload. */
 export function ImagesPage() {
-  const [[name], [job], [tasks], [title], [, navigate]] = [
+  const [[name], [platform], [job], [tasks], [title], [, navigate]] = [
     useParam("name"),
+    useParam("platform"),
     useParam("job"),
     useParam("tasks"),
     useParam("title"),
     useLocation(),
   ];
-  const [mayWrite, mayReadJobs, mayReadPeers] = [useMay("write jobs"), useMay("read jobs"), useMay("read peers")];
-  const [found, setFound] = useState<{ asked: string; platform: string; image: Image }>();
-  const areTasks = (name: string) => name.startsWith("sha256:");
+  const [mayWrite, mayReadJobs, mayReadPeers, mayReadTasks] = [
+    useMay("write jobs"),
+    useMay("read jobs"),
+    useMay("read peers"),
+    useMay("read tasks"),
+  ];
+  const [asked, setAsked] = useSessionStorage({ key: "d7y.lookup", defaultValue: "", getInitialValueInEffect: false });
+  const areTasks = name.startsWith("sha256:");
+  const path = mayWrite && name && !areTasks && !namesFiles(name) ? `images?${query({ name, platform })}` : null;
+  const image = useLive<Image>(path === asked ? path : null, ONCE);
   const lookUp = async (fields: Fields) => {
-    const asked = fields.name.trim();
-    navigate(`/images?${query({ name: asked })}`, { replace: true });
-    if (mayWrite && !areTasks(asked) && !namesFiles(asked))
-      setFound({
-        asked,
-        platform: fields.platform,
-        image: (await request<Image>("GET", `images?${query({ ...fields, name: asked })}`)).data,
-      });
+    const wanted = `images?${query({ name: fields.name.trim(), platform: fields.platform ?? "" })}`;
+    setAsked(wanted);
+    navigate(`/${wanted}`, { replace: true });
+    await mutate(wanted);
   };
-  const image = found?.asked === name ? found.image : undefined;
   const content = () => {
     if (job) return <OfJob key={job} id={Number(job)} />;
-    if (tasks || areTasks(name)) return <WhoHas key={tasks || name} tasks={(tasks || name).split(",")} />;
-    if (image) return <WhoHas key={image.manifest} tasks={image.layers.map((layer) => layer.task)} layers={image.layers} />;
+    if (tasks || areTasks) return <WhoHas key={tasks || name} tasks={(tasks || name).split(",")} />;
     return (
       <>
-        {mayReadJobs && <PreheatedContent name={name} />}
-        {mayReadPeers && !name && <CachedContent />}
+        {mayReadJobs && <PreheatedContent key={name} name={name} />}
+        {path === asked ? (
+          <Loaded of={image}>{(image) => <Current image={image} />}</Loaded>
+        ) : (
+          path && <Note>{t("Press Look up to ask the registry what this name refers to now.")}</Note>
+        )}
+        {name && !mayReadJobs && <Note>{t("Unknown: {0}", t("your role does not allow reading preheats"))}</Note>}
+        {mayReadPeers && mayReadTasks && !name && <CachedContent />}
       </>
     );
   };
@@ -56,8 +64,8 @@ export function ImagesPage() {
       about={title || t("What the clusters hold, and which peers have it.")}
       actions={
         mayWrite &&
-        (image || namesFiles(name)) && (
-          <Button component={Link} href={`/preheats/new?${query({ image: name, platform: found?.platform ?? "" })}`}>
+        (image.data || namesFiles(name)) && (
+          <Button component={Link} href={`/preheats/new?${query({ image: name, platform })}`}>
             {t("Preheat it")}
           </Button>
         )
@@ -74,7 +82,7 @@ export function ImagesPage() {
               required
               flex="1 1 16rem"
             />
-            {mayWrite && <PlatformInput />}
+            {mayWrite && <PlatformInput defaultValue={platform} />}
           </Group>
         </Form>
       </Section>
@@ -83,18 +91,49 @@ export function ImagesPage() {
   );
 }
 
+/** The image that a name refers to at its registry. */
+function Current({ image }: { image: Image }) {
+  return (
+    <>
+      <Section title={t("At the registry")}>
+        <Text size="sm" className="wrap">
+          {t("{0} has the digest {1}.", image.name, short(image.digest))}
+        </Text>
+        {image.moved_from && (
+          <Alert color="yellow">
+            {t("This tag has moved. At its last preheat it had the digest {0}.", short(image.moved_from))}
+          </Alert>
+        )}
+        <Text size="sm">
+          {image.preheat_job_id === null ? (
+            t("The current image has not been preheated.")
+          ) : (
+            <To href={`/preheats/${image.preheat_job_id}`}>{t("The current image has been preheated.")}</To>
+          )}
+        </Text>
+      </Section>
+      <WhoHas key={image.manifest} tasks={image.layers.map((layer) => layer.task)} layers={image.layers} />
+    </>
+  );
+}
+
 /** The content of a preheat, under its name. */
 function OfJob({ id }: { id: number }) {
   const live = useLive<Job>(`jobs/${id}`, { refreshInterval: 0 });
+  const mayReadTasks = useMay("read tasks");
   return (
     <Loaded of={live}>
-      {({ args, platforms, progress }) => {
+      {({ args, platforms, progress, user_id }) => {
+        if (!mayReadTasks) return <PreheatedContent name={args.url} />;
         const all = progress?.layers ?? [];
         return (
           <>
-            <Title order={2} size="h4" className="wrap">
-              {args.url}
-            </Title>
+            <Group justify="space-between">
+              <Title order={2} size="h4" className="wrap">
+                {args.url}
+              </Title>
+              <RemoveContent url={args.url} owner={user_id} />
+            </Group>
             {platforms.length > 1 ? (
               // A node is complete with the layers of its own platform.
               platforms.map(({ platform, manifest, first_layer, layer_count }) => (
@@ -135,34 +174,49 @@ export function PlatformInput(props: TextInputProps) {
   return <TextInput name="platform" label={t("Platform")} placeholder={t("same as the manager")} {...props} />;
 }
 
-function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
+function WhoHas(props: { tasks: string[]; layers?: Layer[] }) {
+  if (useMay("read tasks")) return <Holdings {...props} />;
+  return <Note>{t("The copies of each layer are unknown, because your role does not allow reading peers' caches.")}</Note>;
+}
+
+function Holdings({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
   const live = usePaged<Holders>("live/holders", { tasks: tasks.join() });
   const parts = layers?.[0]?.name ? t("Files") : t("Layers");
   return (
     <Loaded of={live}>
       {({ holders, count, whole, copies, silent, tenures }) => (
         <>
-          {silent.map((why) => (
-            <Alert key={why} color="red">
-              {t("A scheduler is unreachable")}: {why}
-            </Alert>
-          ))}
+          <Causes of={silent} />
           {layers && (
             <Section title={parts} aside={<Note>{bytes(sum(layers, (layer) => layer.size))}</Note>}>
               <Rows
                 rows={layers}
                 columns={[
-                  [layers[0]?.name ? t("Name") : t("Digest"), (row) => row.name ?? short(row.digest)],
+                  [
+                    layers[0]?.name ? t("Name") : t("Digest"),
+                    (row) => <div className="wrap">{row.name ?? short(row.digest)}</div>,
+                  ],
                   [t("Size"), (row) => bytes(row.size)],
-                  [t("Complete copies"), (_, place) => copies[place]],
+                  [t("Complete copies"), (_, place) => counted(copies[place], silent.length > 0)],
                 ]}
               />
             </Section>
           )}
-          <Section title={t("Peers that have it")} aside={<Note>{t("complete: {0}, partial: {1}", whole, count - whole)}</Note>}>
+          <Section
+            title={t("Peers that have it")}
+            aside={
+              <Note>
+                {t(
+                  "complete: {0}, partial: {1}",
+                  counted(whole, silent.length > 0),
+                  silent.length > 0 ? t("Unknown") : Number(count) - Number(whole),
+                )}
+              </Note>
+            }
+          >
             <Rows
               rows={holders}
-              total={count}
+              total={count ?? holders.length}
               empty={silent.length > 0 ? t("Unknown") : t("No peer has it. The first use downloads it from the origin.")}
               columns={[
                 [t("Name"), (row) => <ToPeer cluster={row.cluster_id} name={row.name} />],
@@ -176,11 +230,12 @@ function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
                       label={t("complete: {0}, partial: {1}", row.complete.length, row.partial.length)}
                     />
                   ),
+                  "minor",
                 ],
               ]}
             />
           </Section>
-          {count > 0 && (
+          {count !== null && count > 0 && (
             <Section title={t("Eviction")} aside={<Note>{t("on the five peers with the least free space")}</Note>}>
               <Rows
                 rows={tenures}

@@ -72,16 +72,13 @@ function Clusters({ clusters }: { clusters: LiveCluster[] }) {
         rows={clusters}
         columns={[
           [t("Name"), (row) => <To href={`/clusters/${row.id}`}>{row.name}</To>],
-          [
-            t("State"),
-            (row) => (row.schedulers.length + row.problem_count > 0 ? <Health problems={row.problems} /> : t("Unknown")),
-          ],
+          [t("State"), (row) => (row.unknown && row.problem_count === 0 ? t("Unknown") : <Health problems={row.problems} />)],
           [t("Schedulers"), (row) => row.schedulers.length],
-          [t("Seeds"), (row) => row.seeds.count],
-          [t("Nodes"), (row) => row.nodes.count],
-          [t("Offline"), (row) => row.offline],
-          [t("Received by nodes"), (row) => bytes(received(row.nodes.traffic))],
-          [t("From"), (row) => <Shares traffic={row.nodes.traffic} />],
+          [t("Seeds"), (row) => row.seeds?.count ?? t("Unknown")],
+          [t("Nodes"), (row) => row.nodes?.count ?? t("Unknown")],
+          [t("Offline"), (row) => (row.schedulers.length > 0 ? row.offline : t("Unknown"))],
+          [t("Received by nodes"), (row) => (row.nodes ? bytes(received(row.nodes.traffic)) : t("Unknown")), "minor"],
+          [t("From"), (row) => <Shares traffic={row.nodes?.traffic} />, "minor"],
         ]}
       />
     </Section>

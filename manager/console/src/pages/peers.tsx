@@ -5,8 +5,8 @@ import { t } from "../i18n";
 import { Checks, Doctor } from "../parts/checks";
 import { SlowestStart } from "../parts/cold-starts";
 import { Dot, Figures, Loaded, Note, Page, Rows, Search, Section, To, ToPeer, useCut } from "../parts/layout";
-import { OfflinePeers } from "../parts/offline";
-import { Health, Problems } from "../parts/problems";
+import { OfflinePeers, OfflineSince, useOffline } from "../parts/offline";
+import { Health, Problems, SchedulerProblems, causeOf, useUnknownClusters } from "../parts/problems";
 import { TENURE } from "../parts/tenure";
 import { Legend, Shares, Strip, received } from "../parts/traffic";
 import { Waterfall } from "../parts/waterfall";
@@ -22,7 +22,8 @@ export function useClusterChoices() {
 export function PeersPage() {
   const [[search], [cluster, setCluster], [sort, setSort]] = [useParam("search"), useParam("cluster"), useParam("sort")];
   const [peers, clusters] = [usePaged<Peer[]>("live/peers", { search, cluster, sort }), useClusterChoices()];
-  const version = useOverview().data?.version;
+  const [version, [unknown]] = [useOverview().data?.version, useUnknownClusters(cluster)];
+  const advice = t("No peer is connected. On each node: d7y setup node --manager {0}", location.hostname);
   const orders = {
     "": t("State"),
     name: t("Name"),
@@ -34,6 +35,7 @@ export function PeersPage() {
   };
   return (
     <Page title={t("Peers")} about={t("Nodes and seeds, connected or offline.")} actions={<Legend />}>
+      <SchedulerProblems only={cluster} />
       <OfflinePeers search={search} cluster={cluster} />
       <Section>
         <Group>
@@ -56,9 +58,7 @@ export function PeersPage() {
             <Rows
               rows={rows}
               total={peers.total}
-              empty={
-                search ? undefined : t("No peer is connected. On each node: d7y setup node --manager {0}", location.hostname)
-              }
+              empty={unknown ? t("Unknown: {0}", causeOf(unknown)) : search || !version ? undefined : advice}
               columns={[
                 [t("Name"), (row) => <ToPeer cluster={row.cluster_id} name={row.name} />],
                 [
@@ -66,7 +66,7 @@ export function PeersPage() {
                   (row) => (row.vitals?.version ? <Health problems={row.problems} /> : <Dot tone="step">{t("Unknown")}</Dot>),
                 ],
                 [t("Role"), roleOf],
-                [t("Cluster"), (row) => clusters.find(({ value }) => value === String(row.cluster_id))?.label],
+                [t("Cluster"), (row) => clusters.find(({ value }) => value === String(row.cluster_id))?.label, "minor"],
                 [
                   t("Version"),
                   ({ vitals }) =>
@@ -75,16 +75,17 @@ export function PeersPage() {
                     ) : (
                       vitals?.version
                     ),
+                  "minor",
                 ],
                 [
                   t("Cache"),
                   ({ vitals }) => vitals?.version && `${bytes(vitals.store_bytes)} / ${bytes(vitals.store_limit_bytes)}`,
                 ],
                 [t("Receiving now"), (row) => row.vitals?.version && rate(received(row.per_second))],
-                [t("Sending now"), (row) => row.vitals?.version && rate(row.per_second.uploaded_bytes)],
-                [t("Waiting reads"), (row) => row.vitals?.waiting_reads],
-                [t("Slowest start"), (row) => <SlowestStart counts={row.vitals?.cold_starts} />],
-                [t("From"), (row) => <Shares traffic={row.vitals?.traffic} />],
+                [t("Sending now"), (row) => row.vitals?.version && rate(row.per_second.uploaded_bytes), "minor"],
+                [t("Waiting reads"), (row) => row.vitals?.version && row.vitals.waiting_reads, "minor"],
+                [t("Slowest start"), (row) => <SlowestStart counts={row.vitals?.cold_starts} />, "minor"],
+                [t("From"), (row) => <Shares traffic={row.vitals?.traffic} />, "minor"],
               ]}
             />
           )}
@@ -96,7 +97,18 @@ export function PeersPage() {
 
 export function PeerPage() {
   const [[cluster], [name]] = [useParam("cluster"), useParam("name")];
-  const live = useLive<Inspected>(`live/peers/${Number(cluster)}/${encodeURIComponent(name)}`);
+  const id = String(Number(cluster) || 0);
+  const [[unknown], offline] = [useUnknownClusters(id), useOffline({ name, cluster_id: id }).data?.[0]];
+  const live = useLive<Inspected>(offline ? null : `live/peers/${id}/${encodeURIComponent(name)}`);
+  if (offline)
+    return (
+      <Page title={name} about={offline.address}>
+        <SchedulerProblems only={id} />
+        <Section title={t("State")}>
+          {unknown?.schedulers.length === 0 ? t("Unknown: {0}", causeOf(unknown)) : <OfflineSince at={offline.offline_since} />}
+        </Section>
+      </Page>
+    );
   return (
     <Page
       title={name}
@@ -105,6 +117,7 @@ export function PeerPage() {
       }
       actions={<Legend />}
     >
+      <SchedulerProblems only={id} />
       <Loaded of={live}>
         {({ vitals, problems, ...peer }) => (
           <>
@@ -136,7 +149,7 @@ export function PeerPage() {
               </Group>
             )}
             {peer.silent ? (
-              <Alert color="red">{peer.silent}</Alert>
+              <Alert color="red">{t("Unknown: {0}", peer.silent)}</Alert>
             ) : (
               <>
                 {(peer.starts || !peer.is_seed) && (
@@ -144,7 +157,7 @@ export function PeerPage() {
                     <Starts starts={peer.starts} />
                   </Section>
                 )}
-                <Tasks tasks={peer.tasks} count={peer.task_count} />
+                <Tasks tasks={peer.tasks} count={peer.task_count ?? peer.tasks.length} />
               </>
             )}
             <Checks peer={{ vitals, problems, ...peer }} />
@@ -187,14 +200,15 @@ function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
         {...useCut(tasks)}
         columns={[
           [t("Task"), (row) => <To href={`/images?${query({ name: row.id })}`}>{short(row.id)}</To>],
-          [t("Origin"), (row) => (row.is_layer ? row.name : t("file from {0}", row.name))],
+          [t("Origin"), (row) => <div className="wrap">{row.is_layer ? row.name : t("file from {0}", row.name)}</div>],
           [t("Size"), (row) => bytes(row.bytes)],
           [
             t("Pieces"),
             (row) => <Strip cells={row.strip.map((share) => share / 100)} label={`${row.pieces_present} / ${row.pieces}`} />,
+            "minor",
           ],
           [t("Present"), (row) => percent(row.pieces_present, row.pieces)],
-          [t("From"), (row) => <Shares traffic={row.traffic} />],
+          [t("From"), (row) => <Shares traffic={row.traffic} />, "minor"],
           ...TENURE,
         ]}
       />

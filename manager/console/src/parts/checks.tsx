@@ -8,21 +8,21 @@ import type { Finding, Inspected } from "../types";
 /** Its name, whether it is as it should be (undefined: not known), and what was found. */
 type Check = [name: string, isGood: boolean | undefined, found: string];
 
-/** The lines of `d7y doctor` for which a peer tells the facts. */
+/** The lines of `d7y doctor` for which a peer tells the facts. A peer that does not respond has no `vitals`. */
 export function Checks({ peer }: { peer: Inspected }) {
-  const [overview, { vitals, silent }] = [useOverview().data, peer];
+  const [overview, { vitals }] = [useOverview().data, peer];
   if (!vitals?.version || !overview) return;
   const cluster = overview.clusters.find(({ id }) => id === peer.cluster_id);
-  const seeds = cluster?.seeds.count ?? 0;
+  const seeds = cluster?.seeds?.count;
   const others = [...new Set([overview.version, ...(cluster?.schedulers ?? []).map(({ version }) => version)])];
   const checks: Check[] = [
     [t("Health"), !vitals.unhealthy, vitals.unhealthy],
-    [t("Scheduler"), !silent, silent ?? t("connected and responding")],
-    [
-      t("Seeds"),
-      seeds > 0 && !vitals.untrusted_seed,
-      vitals.untrusted_seed ? `${t("Does not trust a seed")}: ${vitals.untrusted_seed}` : t("{0} in its cluster", seeds),
-    ],
+    [t("Scheduler"), true, t("connected and responding")],
+    vitals.untrusted_seed
+      ? [t("Seeds"), false, `${t("Does not trust a seed")}: ${vitals.untrusted_seed}`]
+      : seeds === undefined
+        ? [t("Seeds"), undefined, cluster?.unknown ?? ""]
+        : [t("Seeds"), seeds > 0, t("{0} in its cluster", seeds)],
     [
       t("Cache"),
       vitals.damaged_chunks === 0,

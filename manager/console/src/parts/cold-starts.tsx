@@ -3,12 +3,12 @@ import { query, useOverview } from "../api";
 import { duration, sum } from "../format";
 import { t } from "../i18n";
 import { Note, Section, To } from "./layout";
-import type { LiveCluster } from "../types";
+import type { CountedCluster } from "../types";
 
 const HEIGHT = 96;
 
 /** A histogram over the nodes of one cluster, or of all. */
-export function ColdStarts({ clusters, only }: { clusters: LiveCluster[]; only?: number }) {
+export function ColdStarts({ clusters, only }: { clusters: CountedCluster[]; only?: number }) {
   const bounds = useOverview().data?.cold_start_bounds_ms ?? [];
   const counts = [...bounds, Infinity].map((_, place) => sum(clusters, (cluster) => cluster.nodes.cold_starts[place]));
   const [all, most, longest] = [sum(counts, Number), Math.max(...counts), bounds.at(-1) ?? 0];

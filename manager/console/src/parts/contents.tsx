@@ -1,9 +1,11 @@
-import { NativeSelect } from "@mantine/core";
+import { Alert, NativeSelect } from "@mantine/core";
 import { useState } from "react";
 import { query, useLive, usePaged } from "../api";
-import { ago, bytes, date, sum } from "../format";
+import { ago, bytes, date, short, sum } from "../format";
 import { t } from "../i18n";
 import { Loaded, Note, Rows, Section, To } from "./layout";
+import { SchedulerProblems, useUnknownClusters } from "./problems";
+import { RemoveButton } from "./removal";
 import type { Inspected, Peer, Preheated, Task } from "../types";
 
 /** The manager locates at most this many tasks at once. */
@@ -11,11 +13,38 @@ export const MAX_TASKS = 128;
 /** Each row costs a request to every scheduler. */
 const RARELY = { refreshInterval: 30_000 };
 
+/** Holders that a row names. */
+const NAMED = 3;
+
+/** Harbor names an image by the URL of its manifest. */
+export const namesFiles = (name: string) =>
+  name.includes("://") && !name.startsWith("oci://") && !/\/v2\/.+\/manifests\//.test(name);
+
+/** A number of copies. It is only a lower bound while a scheduler is missing. */
+export const counted = (count: number | null, isLowerBound: boolean) =>
+  count === null ? t("Unknown") : isLowerBound ? t("at least {0}", count) : count;
+
+export function Causes({ of }: { of: string[] }) {
+  return [...new Set(of)].map((why) => (
+    <Alert key={why} color="red">
+      {t("Not all copies can be counted: {0}", why)}
+    </Alert>
+  ));
+}
+
+/** A long list of files is preheated in parts, which have `#` and a number after their name. */
+export function RemoveContent({ url, ...whose }: { url: string; owner?: number; cluster?: string }) {
+  // The key closes an open dialog if another row takes this one's place.
+  return <RemoveButton key={url + whose.cluster} {...whose} url={url.split("#")[0]} type={namesFiles(url) ? "file" : "image"} />;
+}
+
 /** What was preheated, and how many peers have it now. */
 export function PreheatedContent({ name }: { name: string }) {
-  const live = usePaged<Preheated[]>("preheated", { image: name }, RARELY);
+  // The manager ignores `_`. It makes the list load again when a scheduler stops or returns.
+  const live = usePaged<Preheated[]>("preheated", { image: name, _: String(useUnknownClusters().length) }, RARELY);
   return (
     <Section title={t("Preheated")}>
+      <Causes of={live.data?.flatMap((row) => (row.silent ? `${row.cluster}: ${row.silent}` : [])) ?? []} />
       <Loaded of={live}>
         {(rows) => (
           <Rows
@@ -31,11 +60,14 @@ export function PreheatedContent({ name }: { name: string }) {
                   </div>
                 ),
               ],
-              [t("Platform"), (row) => row.platform],
+              [t("Digest"), (row) => short(row.manifest)],
+              [t("Platform"), (row) => row.platform, "minor"],
               [t("Cluster"), (row) => row.cluster],
-              [t("Complete copies"), (row) => (row.silent ? t("Unknown") : row.whole)],
-              [t("Partial copies"), (row) => (row.silent ? t("Unknown") : row.partial)],
-              [t("Last preheat"), (row) => date(row.preheated_at)],
+              [t("Complete copies"), (row) => counted(row.whole, Boolean(row.silent))],
+              [t("Peers"), (row) => <div className="wrap">{named(row.holders)}</div>],
+              [t("Partial copies"), (row) => counted(row.partial, false), "minor"],
+              [t("Last preheat"), (row) => date(row.preheated_at), "minor"],
+              [t("Actions"), (row) => <RemoveContent url={row.url} owner={row.user_id} cluster={row.cluster} />],
             ]}
           />
         )}
@@ -43,6 +75,8 @@ export function PreheatedContent({ name }: { name: string }) {
     </Section>
   );
 }
+
+const named = (peers: string[]) => peers.slice(0, NAMED).join(", ") + (peers.length > NAMED ? ", …" : "");
 
 /** A peer's cache by repository. Seeds come first, because what nodes pull passes through them. */
 export function CachedContent() {
@@ -54,45 +88,46 @@ export function CachedContent() {
   const picker = (
     <NativeSelect aria-label={t("Peer")} data={choices} value={peer} onChange={({ target }) => choose(target.value)} />
   );
+  if (!peer) return <SchedulerProblems />;
   return (
-    peer && (
-      <Section title={t("Cached")} aside={picker}>
-        <Loaded of={live}>
-          {({ tasks, task_count, silent }) => (
-            <>
-              <Rows
-                rows={byOrigin(tasks)}
-                empty={silent ?? t("This peer's cache is empty.")}
-                columns={[
-                  [
-                    t("Repository or host"),
-                    (row) => (
-                      <div className="wrap">
-                        <To
-                          href={`/images?${query({
-                            tasks: row.tasks
-                              .slice(0, MAX_TASKS)
-                              .map(({ id }) => id)
-                              .join(),
-                            title: row.name,
-                          })}`}
-                        >
-                          {row.name}
-                        </To>
-                      </div>
-                    ),
-                  ],
-                  [t("Layers and files"), (row) => row.tasks.length],
-                  [t("Size"), (row) => bytes(sum(row.tasks, (task) => task.bytes))],
-                  [t("Last use"), (row) => ago(Math.min(...row.tasks.map((task) => task.idle_seconds)))],
-                ]}
-              />
-              {task_count > tasks.length && <Note>{t("the {0} most recently used of {1}", tasks.length, task_count)}</Note>}
-            </>
-          )}
-        </Loaded>
-      </Section>
-    )
+    <Section title={t("Cached")} aside={picker}>
+      <Loaded of={live}>
+        {({ tasks, task_count, silent }) => (
+          <>
+            <Rows
+              rows={byOrigin(tasks)}
+              empty={silent ? t("Unknown: {0}", silent) : t("This peer's cache is empty.")}
+              columns={[
+                [
+                  t("Repository or host"),
+                  (row) => (
+                    <div className="wrap">
+                      <To
+                        href={`/images?${query({
+                          tasks: row.tasks
+                            .slice(0, MAX_TASKS)
+                            .map(({ id }) => id)
+                            .join(),
+                          title: row.name,
+                        })}`}
+                      >
+                        {row.name}
+                      </To>
+                    </div>
+                  ),
+                ],
+                [t("Layers and files"), (row) => row.tasks.length],
+                [t("Size"), (row) => bytes(sum(row.tasks, (task) => task.bytes))],
+                [t("Last use"), (row) => ago(Math.min(...row.tasks.map((task) => task.idle_seconds)))],
+              ]}
+            />
+            {task_count !== null && task_count > tasks.length && (
+              <Note>{t("the {0} most recently used of {1}", tasks.length, task_count)}</Note>
+            )}
+          </>
+        )}
+      </Loaded>
+    </Section>
   );
 }
 

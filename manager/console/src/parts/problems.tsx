@@ -1,11 +1,12 @@
 import { Paper, Text } from "@mantine/core";
+import { useOverview } from "../api";
 import { t } from "../i18n";
 import { Dot, Note, To, ToPeer } from "./layout";
 import type { LiveCluster, Problem, Trouble } from "../types";
 
 /** What is wrong, and what to do. */
 export const TROUBLES: Record<Trouble, [string, string]> = {
-  unhealthy_manager: [t("Unhealthy"), t("This page may be out of date. Containers start without the manager.")],
+  unhealthy_manager: [t("Unhealthy"), t("Containers start without the manager.")],
   no_scheduler: [
     t("No scheduler"),
     t(
@@ -57,6 +58,20 @@ export function Problems({ cluster }: { cluster: Pick<LiveCluster, "id" | "name"
     </>
   );
 }
+
+/** The clusters whose peers are not all known: all of them, or the one with this id. */
+export const useUnknownClusters = (only = "") =>
+  (useOverview().data?.clusters ?? []).filter(({ id, unknown }) => unknown && (!only || only === String(id)));
+
+export function SchedulerProblems({ only }: { only?: string }) {
+  return useUnknownClusters(only).map((cluster) => {
+    const problems = cluster.problems.filter(({ kind }) => kind === "no_scheduler" || kind === "scheduler_unreachable");
+    return <Problems key={cluster.id} cluster={{ ...cluster, problems, problem_count: problems.length }} />;
+  });
+}
+
+/** The short reason why a cluster's figures are unknown. */
+export const causeOf = ({ schedulers }: LiveCluster) => TROUBLES[schedulers.length ? "scheduler_unreachable" : "no_scheduler"][0];
 
 export function Health({ problems: [worst] }: { problems: Problem[] }) {
   return <Dot tone={worst ? "failed" : "node"}>{worst ? TROUBLES[worst.kind][0] : t("Healthy")}</Dot>;

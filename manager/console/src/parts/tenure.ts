@@ -17,7 +17,7 @@ function retention(row: Tenure) {
 }
 
 /** The columns that stand for a date, which there is not. */
-export const TENURE: [string, (row: Tenure) => string][] = [
-  [t("Last use"), ({ kept, idle_seconds }) => (kept && kept !== "mounted" ? ago(idle_seconds) : "–")],
+export const TENURE: [string, (row: Tenure) => string, "minor"?][] = [
+  [t("Last use"), ({ kept, idle_seconds }) => (kept && kept !== "mounted" ? ago(idle_seconds) : "–"), "minor"],
   [t("Retention"), retention],
 ];

@@ -5,9 +5,10 @@ import { query, useLive } from "../api";
 import { bytes, clock, percent, rate, sum } from "../format";
 import { t } from "../i18n";
 import { ColdStarts } from "./cold-starts";
-import { Dot, Figures, Loaded, Section } from "./layout";
+import { Dot, Figures, Loaded, Note, Section } from "./layout";
+import { causeOf } from "./problems";
 import { Zones } from "./zones";
-import type { LiveCluster, Sample, Traffic } from "../types";
+import type { CountedCluster, LiveCluster, Sample, Traffic } from "../types";
 
 export const SOURCES = { origin: t("Origins"), seed: t("Seeds"), node: t("Nodes") };
 const TONES = ["origin", "seed", "node"] as const;
@@ -29,7 +30,8 @@ export function Legend() {
 
 /** From where bytes came. */
 export function Shares({ traffic }: { traffic?: Traffic | null }) {
-  const of = (tone: (typeof TONES)[number]) => traffic?.[`${tone}_bytes`] ?? 0;
+  if (!traffic) return t("Unknown");
+  const of = (tone: (typeof TONES)[number]) => traffic[`${tone}_bytes`];
   const label = TONES.map((tone) => `${SOURCES[tone]} ${bytes(of(tone))}`).join(", ");
   return (
     <div className="track" role="img" aria-label={label} title={label}>
@@ -52,11 +54,9 @@ export function Strip({ cells, label }: { cells: number[]; label: string }) {
 }
 
 /** Compares bytes at the origin with bytes at the origin. Between peers, a layer travels in another form and size. */
-function saved(clusters: LiveCluster[]): [share: string, note: string] {
+function saved(clusters: CountedCluster[]): [share: string, note: string] {
   const plain = sum(clusters, ({ nodes }) => nodes.traffic.plain_pull_bytes);
   const sent = sum(clusters, ({ seeds, nodes }) => seeds.traffic.origin_bytes + nodes.traffic.origin_bytes);
-  if (clusters.some(({ problems }) => problems.some(({ kind }) => kind === "scheduler_unreachable")))
-    return [t("Unknown"), t("A scheduler is unreachable")];
   if (clusters.some(({ nodes }) => nodes.uncounted > 0))
     return [t("Unknown"), t("{0} read from origins; older nodes and schedulers do not count plain pulls", bytes(sent))];
   return [percent(Math.max(0, plain - sent), plain), t("{0} read from origins, {1} with plain pulls", bytes(sent), bytes(plain))];
@@ -64,6 +64,24 @@ function saved(clusters: LiveCluster[]): [share: string, note: string] {
 
 /** Figures, throughput and flow of one cluster, or of all. */
 export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: number }) {
+  const counted = clusters.filter((cluster): cluster is CountedCluster => !cluster.unknown);
+  const missing = clusters.filter((cluster) => cluster.unknown);
+  const names = [t("Nodes"), t("Receiving now"), t("Registry traffic saved"), t("Cache")];
+  if (counted.length === 0 && missing.length > 0)
+    return <Figures figures={names.map((name) => [name, t("Unknown"), causeOf(missing[0])])} />;
+  return (
+    <>
+      {missing.length > 0 && (
+        <Note>
+          {t("The figures leave out these clusters: {0}", missing.map((row) => `${row.name} (${causeOf(row)})`).join(", "))}
+        </Note>
+      )}
+      <Totals clusters={counted} only={only} />
+    </>
+  );
+}
+
+function Totals({ clusters, only }: { clusters: CountedCluster[]; only?: number }) {
   const all = clusters.flatMap((cluster) => [cluster.seeds, cluster.nodes]);
   const history = useLive<Sample[]>(`live/throughput?${query({ cluster: only ?? "" })}`);
   return (
@@ -173,7 +191,7 @@ function Throughput({ samples }: { samples: Sample[] }) {
 }
 
 /** By role, so that it reads the same with two nodes and with thousands. */
-function Flow({ clusters }: { clusters: LiveCluster[] }) {
+function Flow({ clusters }: { clusters: CountedCluster[] }) {
   const edges = (
     [
       ["origin", "seeds", "M160 36V102", 176, 74],

@@ -22,6 +22,7 @@ export function Zones({ clusters }: { clusters: LiveCluster[] }) {
           [
             t("Share of peer traffic"),
             ({ traffic }) => percent(traffic.cross_zone_bytes, traffic.seed_bytes + traffic.node_bytes),
+            "minor",
           ],
           [t("From other zones now"), (zone) => rate(zone.per_second.cross_zone_bytes)],
         ]}

@@ -7,7 +7,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 impl Api {
     /// The scheduler of this name in cluster 1 reports these nodes.
-    async fn report(&self, scheduler: &str, nodes: &str, now: Timestamp) -> member::Model {
+    pub(super) async fn report(&self, scheduler: &str, nodes: &str, now: Timestamp) -> member::Model {
         let (name, address, version) = (scheduler.into(), "127.0.0.1:1".into(), "1".into());
         let new = NewMember { kind: Kind::Scheduler, cluster_id: 1, name, address, version };
         let scheduler = self.manager.db.register(new, now, Timestamp::now().plus(HOUR)).await.unwrap();

@@ -21,7 +21,11 @@ pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
     let answer = api.get(&format!("/api/v1/preheated?per_page={ROWS}&image={image}")).await?;
     let rows = items(&answer);
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let text = |value: &Value| match value {
+        Value::Null => "unknown".to_owned(),
+        Value::String(text) => text.clone(),
+        number => number.to_string(),
+    };
     let mut table =
         Table::new(["IMAGE", "PLATFORM", "CLUSTER", "JOB", "PREHEATED", "WHOLE", "PART", "ON", "UNTIL"]);
     for row in rows {
@@ -31,7 +35,7 @@ pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
         let [url, platform, cluster, job, at, whole, part] =
             ["url", "platform", "cluster", "job_id", "preheated_at", "whole", "partial"].map(cell);
         if let Some(why) = row["silent"].as_str() {
-            eprintln!("d7y: {url} may be on more peers of {cluster}: {why}");
+            eprintln!("d7y: cannot count all copies of {url} in cluster {cluster}: {why}");
         }
         table.row([url, platform, cluster, job, at, whole, part, on.join(","), until(&row["tenures"][0])]);
     }
