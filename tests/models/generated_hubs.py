@@ -108,9 +108,7 @@ class Trial:
         self.download(partial(run, "d7y", "get", url, "-o", self.out, "--peer", f"{peer}.yaml"))
 
     def get_files(self) -> None:
-        # Behind a hidden redirect, only the listing has the sha256, and a request for one file does not read that.
-        is_undetectable = self.is_damaged and self.behaviour.large_redirect == "hidden"
-        self.files = {path: self.files[path] for path in (["config.json"] if is_undetectable else ["config.json", WEIGHTS])}
+        self.files = {path: self.files[path] for path in ("config.json", WEIGHTS)}
         commands = [("d7y", "get", f"{self.url}/{path}", "--local-dir", self.out, "--peer", "one.yaml") for path in self.files]
         self.download(lambda: [run(*command) for command in commands])
 

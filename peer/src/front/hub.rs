@@ -1,10 +1,11 @@
 //! An endpoint for the clients of Hugging Face's hub (`HF_ENDPOINT`).
 //!
 //! A request goes to the hub with the client's own token, so the hub says who gets what; one that names a commit may be answered from
-//! the cache (`pinned`). The bytes of files come through the swarm.
+//! the cache (`pinned`). The bytes of files come through the swarm, and are checked against the hub's listing if its headers say too little (`listed`).
 //! Clients would fetch them elsewhere if they learnt where: so no redirect to the hub's storage reaches them, and no
 //! hash of Xet but with this peer as its server (`xet`). Paths below `/-/` are this peer's own; one of them is `modelscope`.
 
+mod listed;
 mod modelscope;
 mod pinned;
 mod renewal;
@@ -32,6 +33,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use url::Url;
 
+use self::listed::{Directories, Listed};
 use self::pinned::Snapshots;
 use crate::config::HubConfig;
 use crate::front::gateway::{Bypass, Gateway, Offer};
@@ -45,6 +47,8 @@ const LISTINGS_BYTES: usize = 64 << 20;
 /// A GET that follows its HEAD within this time costs the hub no second request: those are rationed.
 const RESOLVED_STANDS: Duration = Duration::from_secs(10);
 const MAX_RESOLVED: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+const UNVERIFIED: &str =
+    "failed to download the file with the length and sha256 that the hub states; see the peer's log";
 
 /// A URL, and the hash of the token that it was asked for with.
 type Question = (Url, Option<blake3::Hash>);
@@ -56,6 +60,7 @@ pub struct HubEndpoint {
     xet_from: u64,
     xet: xet::XetState,
     snapshots: Snapshots,
+    directories: Directories,
     resolved: Mutex<LruCache<Question, (Instant, Box<HubFile>)>>,
     listings: Arc<Semaphore>,
 }
@@ -65,6 +70,19 @@ enum HubRequest {
     File,
     Listing,
     Other,
+}
+
+/// A request that is passed on to the hub.
+struct Passed {
+    why: Bypass,
+    /// The hub may then refuse or redirect the client, but its bytes would arrive unverified.
+    has_digest: bool,
+}
+
+impl From<Bypass> for Passed {
+    fn from(why: Bypass) -> Self {
+        Self { why, has_digest: false }
+    }
 }
 
 impl HubEndpoint {
@@ -79,6 +97,7 @@ impl HubEndpoint {
             xet_from: config.xet_from.as_u64(),
             xet: xet::XetState::default(),
             snapshots: Snapshots::new(&gateway.services, &hub, proof_lifetime),
+            directories: Directories::default(),
             gateway,
             hub,
             resolved: Mutex::new(LruCache::new(MAX_RESOLVED)),
@@ -109,12 +128,12 @@ impl HubEndpoint {
         let given = match asked {
             HubRequest::File => self.file(&request, &url).await,
             HubRequest::Listing | HubRequest::Other => {
-                self.own_answer(&request).await.ok_or(Bypass("no-rule"))
+                self.own_answer(&request).await.ok_or(Passed::from(Bypass("no-rule")))
             }
         };
-        let why = match given {
+        let Passed { why, has_digest } = match given {
             Ok(answer) => return answer,
-            Err(why) => why,
+            Err(passed) => passed,
         };
         let here = request.headers_mut().remove(HOST);
         if asked == HubRequest::Listing {
@@ -122,6 +141,9 @@ impl HubEndpoint {
         }
         *request.uri_mut() = uri;
         let mut answer = self.gateway.pass(request, why, visit).await;
+        if has_digest && answer.status().is_success() {
+            return self.gateway.refuse(StatusCode::BAD_GATEWAY, UNVERIFIED);
+        }
         self.lead_here(answer.headers_mut(), &url, here.as_ref().and_then(|host| host.to_str().ok()));
         xet::leave_to_hub(answer.headers_mut());
         if asked == HubRequest::Listing && answer.status() == StatusCode::OK {
@@ -141,7 +163,7 @@ impl HubEndpoint {
         Some(answer)
     }
 
-    /// Finds a file in its commit's snapshot or at the hub. The inner error is the answer for a file that the commit does not have.
+    /// Finds a file in its commit's snapshot or at the hub. The inner error is the endpoint's own refusal.
     async fn find(
         &self,
         request: &Request<Incoming>,
@@ -149,26 +171,26 @@ impl HubEndpoint {
     ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
         let (token, name) =
             (request.headers().get(AUTHORIZATION), RepositoryName::in_path(request.uri().path(), "resolve"));
-        let Some(name) = name else { return self.resolve(request.method(), url, token, None).await.map(Ok) };
-        let snapshot = if let Some(snapshot) = self.snapshots.of(&name, token).await {
-            snapshot
-        } else {
+        let snapshot = match &name {
+            Some(name) => self.snapshots.of(name, token).await,
+            None => None,
+        };
+        let Some((name, snapshot)) = name.zip(snapshot) else {
             let resolved = self.resolve(request.method(), url, token, None).await?;
-            let Some(commit) = resolved.commit_to_list() else { return Ok(Ok(resolved)) };
-            let found = self.snapshots.of(&name.at(&commit), token).await;
-            let Some(found) = found else { return Ok(Ok(resolved)) };
-            found
+            return self.complete(resolved, request, url, None).await;
         };
         // Xet is offered only for a file whose storage has been tested.
         let listed = snapshot.file(&name.path);
         let is_by_xet = listed.as_ref().is_some_and(|listed| listed.bytes >= self.xet_from);
         if is_by_xet || snapshot.permission() == Permission::Confirmed {
+            let known = listed.as_ref().map(|it| Listed { bytes: it.bytes, digest: it.digest });
+            let is_in_git = known.is_some_and(|it| it.digest.is_none());
             // A small file has the snapshot's name in any case, so that it is found in the cache during an outage.
-            match self.resolve(request.method(), url, token, listed.as_ref().and_then(|it| it.digest)).await {
-                Ok(Resolved::File(found)) if found.file.digest.is_none() && listed.is_some() => {}
+            match self.resolve(request.method(), url, token, known.and_then(|it| it.digest)).await {
+                Ok(Resolved::File(found)) if found.file.digest.is_none() && is_in_git => {}
                 Ok(Resolved::Other(answer)) if self.hub.check_outage(&answer).is_err() => {}
                 Err(error) if error.is_outage() => {}
-                resolved => return resolved.map(Ok),
+                resolved => return self.complete(resolved?, request, url, known).await,
             }
         }
         let Some(mut found) = listed.and_then(|listed| snapshot.locate(&listed, token)) else {
@@ -180,9 +202,9 @@ impl HubEndpoint {
         Ok(Ok(Resolved::File(Box::new(HubFile { xet_hash: None, ..found }))))
     }
 
-    async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Bypass> {
+    async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Passed> {
         let found = match Box::pin(self.find(request, url)).await {
-            Ok(Err(not_found)) => return Ok(not_found),
+            Ok(Err(refusal)) => return Ok(refusal),
             Ok(Ok(Resolved::File(found))) => *found,
             // Loaders look for many files that a model need not have.
             Ok(Ok(Resolved::Other(answer)))
@@ -190,7 +212,7 @@ impl HubEndpoint {
             {
                 return Ok(self.gateway.pass_back(answer, Bypass("status")));
             }
-            Ok(Ok(Resolved::Other(_))) => return Err(Bypass("status")),
+            Ok(Ok(Resolved::Other(_))) => return Err(Bypass("status").into()),
             Err(error) => return Ok(self.gateway.fail(&error)),
         };
         let size = found.file.version.bytes.ok_or(Bypass("no-length"))?;
@@ -209,7 +231,15 @@ impl HubEndpoint {
         }
         let (file, access) = self.if_public(url, &file).await.unwrap_or((file, access));
         let renewal = renewal::of(&self.hub, url, request.headers().get(AUTHORIZATION), &file);
-        self.gateway.give(request.headers(), Offer { renewal, ..Offer::new(file, access, headers) }).await
+        let (task, has_digest) = (file.task(), file.digest.is_some());
+        let offer = Offer { renewal, ..Offer::new(file, access, headers) };
+        match self.gateway.give(request.headers(), offer).await {
+            // A redirect would lead the client to the bytes that have failed their digest.
+            Err(_) if self.gateway.deliveries.is_spoiled(task) => {
+                Ok(self.gateway.refuse(StatusCode::BAD_GATEWAY, UNVERIFIED))
+            }
+            given => given.map_err(|why| Passed { why, has_digest }),
+        }
     }
 
     /// The shared form of a file that was found with a token, if the hub shows the same version without one.
@@ -221,6 +251,7 @@ impl HubEndpoint {
         let resolved = self.resolve(&Method::GET, url, None, private.digest).await;
         let Ok(Resolved::File(public)) = resolved else { return None };
         let HubFile { file, access, .. } = *public;
+        let file = FileRef { digest: file.digest.or(private.digest), ..file };
         (file.url == private.url && is_same_for_both(&file.version, &private.version))
             .then_some((file, access))
     }

@@ -13,7 +13,7 @@ const XET_HASH: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
 const GOOD: &str = "Host: here\nAuthorization: Bearer good";
 
 /// Both hubs below `/hub`, with their storage beside it.
-async fn hub(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> (Scripted, Door) {
+pub(super) async fn hub(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> (Scripted, Door) {
     let hub = Scripted::start(script);
     let endpoint = format!("http://{}/hub", hub.address);
     let sections =

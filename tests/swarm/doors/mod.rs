@@ -9,6 +9,7 @@ mod get;
 mod hostile;
 mod hub;
 mod hub_limits;
+mod hub_mirrors;
 mod identity;
 mod lies;
 mod listing_pages;

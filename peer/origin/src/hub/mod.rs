@@ -31,6 +31,8 @@ use crate::web::identity::{is_encoded, marks_of};
 pub const HUGGING_FACE: &str = "https://huggingface.co";
 pub const MODELSCOPE: &str = "https://modelscope.cn";
 const LFS_JSON: &str = "application/vnd.git-lfs+json";
+/// The hub keeps larger files in Git LFS.
+const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
 
 #[derive(Debug, Clone)]
 pub struct Hub {
@@ -241,12 +243,12 @@ impl Hub {
 }
 
 impl Resolved {
-    /// The file's commit, if only its listing can show the file's length or whether its tag is a sha256.
+    /// The file's commit, if only its listing can show the file's length or whether it has a sha256.
     pub fn commit_to_list(&self) -> Option<String> {
         let commit = match self {
             // The hub's cache has only files outside Git LFS.
             Self::File(it) if it.file.digest.is_some() || it.file.url.contains("/api/resolve-cache/") => None,
-            Self::File(it) => digest_of(&it.entity_tag).and(Some(&it.commit)),
+            Self::File(it) => (!it.is_git_blob()).then_some(&it.commit),
             Self::Other(it) => it.headers().get("x-repo-commit").filter(|_| it.status().as_u16() < 400),
         };
         commit?.to_str().ok().filter(|commit| is_commit(commit)).map(str::to_owned)
@@ -260,6 +262,12 @@ impl HubFile {
         let commit =
             self.commit.to_str().ok().filter(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
         Some(format!("{repository}/resolve/{commit}/{}", rest.split_once('/')?.1))
+    }
+
+    /// True for a small file whose tag has the form of a SHA-1.
+    fn is_git_blob(&self) -> bool {
+        let tag = self.entity_tag.to_str().unwrap_or_default().trim_start_matches("W/").trim_matches('"');
+        tag.len() == 40 && is_commit(tag) && self.file.version.bytes <= Some(MAX_GIT_FILE_BYTES)
     }
 }
 

@@ -58,8 +58,8 @@ impl RepositoryName {
     /// `ENDPOINT/api/KIND/ORG/NAME/REST?QUERY`
     pub fn api_url(&self, endpoint: &Url, rest: &[&str], query: Option<&str>) -> Url {
         let name = ["api", self.kind, &self.owner, &self.repository];
-        let mut url =
-            below(endpoint, name.into_iter().chain(rest.iter().copied().filter(|it| !it.is_empty())));
+        let parts = name.into_iter().chain(rest.iter().copied());
+        let mut url = below(endpoint, parts.filter(|it| !it.is_empty()));
         url.set_query(query);
         url
     }

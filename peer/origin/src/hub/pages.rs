@@ -17,6 +17,7 @@ use url::Url;
 
 use super::Hub;
 use super::name::RepositoryName;
+use super::snapshot::MAX_ENTRIES;
 use crate::error::{OriginError, ProtocolFault, Wait};
 use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 
@@ -24,8 +25,6 @@ use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 const MAX_DOCUMENT_BYTES: usize = 2 << 20;
 /// For all requests of one listing.
 pub const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
-/// The memory that [`Hub::entries`] allows for each entry. Those of Hugging Face take about 3 KiB.
-const ENTRY_BYTES: usize = 4 << 10;
 /// A listing of up to about 250 files stays below this much memory, and so never waits for another hub's listing.
 const SMALL_LISTING_BYTES: usize = 1 << 20;
 const LARGE_LISTINGS_AT_ONCE: usize = 4;
@@ -78,6 +77,12 @@ impl<'a> HubListing<'a> {
     pub fn or_description(self, name: &RepositoryName) -> Self {
         let url = name.api_url(self.hub.root(), &["revision", &name.revision], Some("blobs=true"));
         Self { description: Some(url), ..self }
+    }
+
+    #[must_use]
+    pub fn without_subdirectories(mut self) -> Self {
+        self.next.iter_mut().for_each(|url| url.set_query(Some("recursive=false&expand=false")));
+        self
     }
 
     pub fn is_description(&self) -> bool {
@@ -176,21 +181,6 @@ impl ListingMemory {
 }
 
 impl Hub {
-    /// All files and directories of a revision, as the hub describes them. `None` if it refuses, or lists more than `most`
-    /// entries of a usual size.
-    ///
-    /// # Errors
-    /// The hub is down, or limits requests.
-    pub async fn entries(
-        &self,
-        name: &RepositoryName,
-        authorization: Option<&HeaderValue>,
-        most: usize,
-    ) -> Result<Option<Vec<Value>>, OriginError> {
-        let mut memory = ListingMemory::new(most.saturating_mul(ENTRY_BYTES));
-        self.in_time(Box::pin(self.pages(name, authorization, most, &mut memory))).await
-    }
-
     pub(super) async fn in_time<T>(
         &self,
         listing: impl Future<Output = Result<T, OriginError>>,
@@ -199,17 +189,16 @@ impl Hub {
         tokio::time::timeout(LISTING_TIMEOUT, listing).await.map_err(late)?
     }
 
+    /// All files and directories of a revision. `None` if the hub refuses, or lists more than a snapshot holds.
     pub(super) async fn pages(
         &self,
         name: &RepositoryName,
         authorization: Option<&HeaderValue>,
-        most: usize,
         memory: &mut ListingMemory,
     ) -> Result<Option<Vec<Value>>, OriginError> {
-        let (mut listing, mut entries) =
-            (HubListing::new(self, &name.at(&name.revision), authorization), Vec::new());
+        let (mut listing, mut entries) = (HubListing::new(self, name, authorization), Vec::new());
         // The bound also ends a listing of empty pages.
-        for _ in 0..=most {
+        for _ in 0..=MAX_ENTRIES {
             let answer = match listing.next_page().await {
                 Ok(Some(answer)) => answer,
                 Ok(None) => return Ok(Some(entries)),
@@ -217,7 +206,7 @@ impl Hub {
                 Err(error) => return Err(error),
             };
             match self.read_json(answer, authorization, memory).await? {
-                Some(Value::Array(page)) if entries.len() + page.len() <= most => entries.extend(page),
+                Some(Value::Array(page)) if entries.len() + page.len() <= MAX_ENTRIES => entries.extend(page),
                 _ => break,
             }
         }

@@ -32,7 +32,7 @@ const CURRENT: &str = "current";
 /// The version of a document that is used while the hub is down.
 const KEPT: &str = "kept";
 /// Each file costs the hub one request without a token, of which it allows 3,000 in five minutes.
-const MAX_ENTRIES: usize = 2500;
+pub(super) const MAX_ENTRIES: usize = 2500;
 /// More files in Git LFS are cheaper through its batch API.
 const MAX_LFS_FILES: usize = 1000;
 /// The peer's socket carries this much in one answer.
@@ -303,7 +303,7 @@ impl Hub {
             .filter(is_meant)
             .filter(|_| token.is_some() || !is_gated(&description));
         let Some(name) = commit.map(|commit| name.at(commit)) else { return Ok(None) };
-        let Some(entries) = self.pages(&name, token, MAX_ENTRIES, &mut memory).await? else {
+        let Some(entries) = self.pages(&name, token, &mut memory).await? else {
             return Ok(None);
         };
         if entries.iter().filter(|entry| entry["lfs"].is_object()).count() > MAX_LFS_FILES {

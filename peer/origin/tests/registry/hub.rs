@@ -102,11 +102,12 @@ fn tagged() -> Reply {
 /// The hub's answer, and whether it shows the digest by itself and beside a listing that has it.
 #[tokio::test]
 async fn a_tag_is_a_sha256_only_where_the_hub_says_so() {
-    let table: [(&str, Script, [bool; 2]); 7] = [
+    let table: [(&str, Script, [bool; 2]); 8] = [
         ("linked", |_| large(SIGNED), [true, true]),
         ("weak", |_| large(SIGNED).with("x-linked-etag", format!("W/\"{}\"", DIGEST.to_hex())), [true, true]),
         ("plain", |_| tagged(), [false, true]),
         ("a CDN's hash", |_| tagged().with("etag", "d".repeat(64)), [false, false]),
+        ("a mirror's tag", |_| tagged().with("etag", "\"5f-2\""), [false, false]),
         ("SHA-256, plain", |_| tagged().with("x-repo-commit", sha256_commit()), [false, true]),
         ("SHA-256, linked", |_| large(SIGNED).with("x-repo-commit", sha256_commit()), [false, true]),
         (

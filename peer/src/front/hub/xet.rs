@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use d7y_origin::{HubFile, MAX_HOST_BYTES, OriginError, Permission, RepositoryName, Resolved};
+use d7y_origin::{HubFile, HubListing, MAX_HOST_BYTES, OriginError, Permission, RepositoryName, Resolved};
 use d7y_peer_engine::bounded::Lru;
 use d7y_types::{ByteRange, TaskId, is_commit};
 use futures_util::{TryStreamExt, stream};
@@ -25,7 +25,7 @@ use hyper::body::{Frame, Incoming};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
-use super::HubEndpoint;
+use super::{HubEndpoint, listed};
 use crate::front::gateway::{Bypass, Offer};
 use crate::front::web::{self, WebAnswer};
 
@@ -93,7 +93,15 @@ impl HubEndpoint {
         }
         let entries = match self.snapshots.of(name, token).await {
             Some(snapshot) => snapshot.entries().to_vec(),
-            None => self.hub.entries(name, token, MAX_LISTED).await.ok()??,
+            None => {
+                let mut listing = HubListing::new(&self.hub, &name.at(&name.revision), token);
+                let mut entries = Vec::new();
+                for page in listed::pages(&self.hub, &mut listing).await.ok()? {
+                    entries.extend(serde_json::from_slice::<Vec<Value>>(&page).ok()?);
+                    (entries.len() <= MAX_LISTED).then_some(())?;
+                }
+                entries
+            }
         };
         let pair =
             |entry: &Value| Some((entry["xetHash"].as_str()?.to_owned(), entry["path"].as_str()?.to_owned()));
