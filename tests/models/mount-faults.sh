@@ -60,3 +60,12 @@ at one mount $HTTP/m/b%20c%25 right --digest "sha256:$(sha256 'www/m/b c%')"
 cmp {right,www/m}/'b c%'
 at one mount $HTTP/m/a wrong --digest "$wrong"
 refused "Input/output error" timeout 60 head -c 1 wrong/a
+
+# An origin that ignores ranges has a large file copied to TMPDIR, where it may take half of the free space.
+random www/whole/large 20000000
+at one mount $HTTP/whole/large unranged
+cmp unranged/large www/whole/large
+mkdir tight && mount -t tmpfs -o size=30m lab tight
+TMPDIR=$HOME/tight at one mount $HTTP/whole/large no-room
+refused "Input/output error" timeout 60 tail -c 9 no-room/large
+grep -q "no-room/large.*cannot be read.*set TMPDIR" mount.log

@@ -11,6 +11,7 @@ mod liveness;
 mod locate;
 mod opens;
 mod order;
+mod own_copy;
 mod peer;
 mod rationing;
 mod readmission;
@@ -68,7 +69,7 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 const SAY_EVERY: Duration = Duration::from_secs(600);
 /// The lines that a volume's server may log about its files. The log is below `/run`, which is memory.
 const MAX_VOLUME_LOG_LINES: usize = 100;
-/// Each is in memory while it comes.
+/// Each has its own connections to the origin.
 const OWN_COPIES_AT_ONCE: usize = 4;
 /// Of those that are held for long, in temporary files.
 const OWN_COPIES_BYTES: usize = 128 << 20;
@@ -133,8 +134,19 @@ struct Admitted {
 #[derive(Clone, Default)]
 struct State {
     copy: Copy,
-    /// No part is given of less than a whole copy: one had another digest, or a small file's origin ignores ranges.
+    /// No part is given of less than a whole copy: one had another digest, or the origin ignores ranges.
     is_doubted: bool,
+    ranges: Ranges,
+}
+
+/// Whether the file's origin answers Range requests.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Ranges {
+    #[default]
+    Assumed,
+    /// An earlier failure of the copy does not count, because the mount now makes its own.
+    NewlyIgnored,
+    Ignored,
 }
 
 /// The copy in the peer's store.
@@ -177,6 +189,15 @@ impl Mounted {
         if detours.wants_all() && !wanted_all {
             self.wanted.notify_one();
         }
+    }
+
+    fn note_ignored_range(&self) {
+        self.state.send_modify(|state| {
+            state.is_doubted = true;
+            if state.ranges == Ranges::Assumed {
+                state.ranges = Ranges::NewlyIgnored;
+            }
+        });
     }
 
     fn is_small(&self) -> bool {
@@ -430,10 +451,11 @@ impl Files {
                     bail!("{why}; its origin: {error}")
                 }
                 Ok(Err(error)) if miss == Stall::Silent && is_forbidden(&error) => return Err(error.into()),
+                // A peer that downloads the file gives its parts sooner. A pod must not fill the temporary directory.
                 Ok(Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }))
-                    if file.is_small() =>
+                    if file.is_small() || (miss != Stall::AtWork && !self.is_volume()) =>
                 {
-                    file.state.send_modify(|state| state.is_doubted = true);
+                    file.note_ignored_range();
                     continue;
                 }
                 Ok(Err(error)) => error.into(),

@@ -1,26 +1,22 @@
 //! The whole copy of a mounted file: brought, held for a while, and let go.
 
 use std::fs::File;
-use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use d7y_fuse::OpenKind;
-use d7y_origin::OriginError;
 use d7y_peer_client::{ClientError, LinkState};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
 use d7y_proto::local::{GetFile, Priority, Reason};
-use d7y_types::ByteRange;
-use ring::digest::SHA256;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Late, Mounted, Mute, State, node_of};
-use crate::failure::{Shared, is_forbidden};
+use super::{ANSWER_TIMEOUT, Copy, Files, Late, Mute, Ranges, State, node_of};
+use crate::failure::Shared;
 
 /// A whole file's descriptor is held this long after its last open. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
 const HOLD: Duration = Duration::from_secs(10);
-/// The same of a copy outside of the store, which would have to come from the origin again.
+/// The same of a small copy outside of the store, which would have to come from the origin again.
 const HOLD_OWN: Duration = Duration::from_secs(3600);
 /// The interval at which the peer reports the progress of a file.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
@@ -32,9 +28,11 @@ impl Files {
         let mut failing_since = None;
         loop {
             self.begin_copy(number);
-            let copy = state.wait_for(|state| !matches!(state.copy, Copy::Coming)).await?.copy.clone();
+            let State { copy, ranges, .. } =
+                state.wait_for(|state| !matches!(state.copy, Copy::Coming)).await?.clone();
             match copy {
                 Copy::Whole(whole) => return Ok(whole),
+                Copy::Failed(_) if ranges == Ranges::NewlyIgnored => state.changed().await?,
                 Copy::Failed(why)
                     if may_pass(&why)
                         && self.waited_since(*failing_since.get_or_insert_with(Instant::now))
@@ -77,33 +75,45 @@ impl Files {
         }
     }
 
-    /// The one writer of a file's state, until that is `Unknown` again.
+    /// The one writer of a file's copy, until that is `Unknown` again.
     async fn hold_copy(self: Arc<Self>, number: usize) {
         let file = &self.all[number];
         let mut readmitted = self.volume.readmitted.subscribe();
         let mut brought = Box::pin(self.bring(number)).await;
-        let is_of_store = brought.is_ok();
+        let (is_of_store, has_ranges) = (brought.is_ok(), file.state.borrow().ranges == Ranges::Assumed);
         if let Err(error) = &brought {
             self.say(file, &file.said[0], &format!("is not cached on this node: {error:#}"));
-            if file.is_small()
+            if (file.is_small() || !has_ranges)
                 && let Some(own) = Box::pin(self.own_copy(file)).await
             {
                 brought = own;
             }
         }
-        let is_own = brought.is_ok() && !is_of_store;
+        let is_own = brought.is_ok() && !is_of_store && file.is_small();
         let stands = if brought.as_ref().err().is_some_and(|error| !may_pass(error)) {
             DELIVERY_FAULT_STANDS
         } else {
             HOLD
         };
         let copy = brought.map_or_else(|error| Copy::Failed(error.into()), |whole| Copy::Whole(whole.into()));
-        file.state.send_modify(|state| state.copy = copy.clone());
+        file.state.send_modify(|state| {
+            state.copy = copy.clone();
+            if !has_ranges {
+                state.ranges = Ranges::Ignored;
+            }
+        });
         let bytes = file.found.version.bytes.unwrap_or_default() as u32;
         let room = is_own.then(|| self.own_room.try_acquire_many(bytes).ok()).flatten();
         match copy {
             Copy::Whole(whole) if is_of_store => self.hold_stored(number, &whole).await,
-            Copy::Failed(_) => drop(timeout(stands, readmitted.changed()).await),
+            Copy::Whole(whole) if !file.is_small() => self.hold_large_own(number, &whole).await,
+            Copy::Failed(_) => {
+                let mut state = file.state.subscribe();
+                tokio::select! {
+                    _ = timeout(stands, readmitted.changed()) => {}
+                    () = async { drop(state.wait_for(|it| it.ranges == Ranges::NewlyIgnored).await) } => {}
+                }
+            }
             _ => sleep(if room.is_some() { HOLD_OWN } else { stands }).await,
         }
         file.state.send_modify(|state| state.copy = Copy::Unknown);
@@ -119,6 +129,17 @@ impl Files {
             sleep(HOLD).await;
             let _ = self.peer.link().wait_for(|link| *link != LinkState::Down).await;
             if self.opens.kind(node_of(number)) != OpenKind::Cached {
+                return;
+            }
+        }
+    }
+
+    /// Frees the disk soon after the last open, because the next shard of a model needs the space.
+    async fn hold_large_own(&self, number: usize, whole: &Arc<File>) {
+        loop {
+            self.hold_while_open(number, whole).await;
+            sleep(HOLD).await;
+            if self.opens.kind(node_of(number)) == OpenKind::Closed {
                 return;
             }
         }
@@ -182,33 +203,6 @@ impl Files {
                 }
             }
         }
-    }
-
-    /// Downloads a small file that has a digest, or cannot be read in parts. `None` leaves the peer's error in place.
-    async fn own_copy(&self, file: &Mounted) -> Option<Result<File>> {
-        let admitted = self.locate(file).await.ok()?;
-        let digest = admitted.located.download().digest;
-        if digest.is_none() && !file.state.borrow().is_doubted {
-            return None;
-        }
-        let (all, _turn) = (ByteRange::new(0, file.found.version.bytes?), self.own_copies.acquire().await);
-        let bytes = match timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()? {
-            Ok(bytes) => bytes,
-            Err(error @ (OriginError::Protocol { .. } | OriginError::Changed { .. })) => {
-                return Some(Err(error.into()));
-            }
-            Err(error) => return is_forbidden(&error).then(|| Err(error.into())),
-        };
-        let keep = move || {
-            ensure!(
-                digest.is_none_or(|digest| ring::digest::digest(&SHA256, &bytes).as_ref() == digest.0),
-                "the data from the file's origin does not match its digest"
-            );
-            let mut copy = tempfile::tempfile()?;
-            copy.write_all(&bytes)?;
-            Ok(copy)
-        };
-        tokio::task::spawn_blocking(keep).await.ok()
     }
 }
 
