@@ -15,7 +15,7 @@ pub(super) type Up = for<'a> fn(
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<(), DbErr>> + Send + 'a>>;
 
 /// The database records each step by its name.
-pub(super) const STEPS: [(&str, Up); 11] = [
+pub(super) const STEPS: [(&str, Up); 12] = [
     ("0001_first", |manager| Box::pin(first(manager))),
     ("0002_settings_and_users", |manager| Box::pin(settings_and_users(manager))),
     ("0003_tokens_of_tokens", |manager| Box::pin(tokens_of_tokens(manager))),
@@ -27,6 +27,7 @@ pub(super) const STEPS: [(&str, Up); 11] = [
     ("0009_replicas", |manager| Box::pin(replicas(manager))),
     ("0010_switches", |manager| Box::pin(switches(manager))),
     ("0011_clusters_of_hosts", |manager| Box::pin(clusters_of_hosts(manager))),
+    ("0012_owners", |manager| Box::pin(owners(manager))),
 ];
 
 const TOKENS: &str = "personal_access_token";
@@ -222,6 +223,46 @@ async fn switches(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
 async fn clusters_of_hosts(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
     add(manager, "join_token", text_null("cluster")).await?;
     add(manager, "host", text_null("cluster")).await
+}
+
+/// `jobs` now covers only a user's own. Roles that manage clusters keep the rest, and tokens keep what their user's role allows.
+async fn owners(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
+    add_all_jobs(manager, "role", "permissions", &["job", "cluster"]).await?;
+    add_all_jobs(manager, TOKENS, "scopes", &["job"]).await?;
+    let mut named = Query::select();
+    named.column("id").from("role").and_where(ExprTrait::eq(Expr::col("name"), "preheater"));
+    if manager.get_connection().query_one(&named).await?.is_some() {
+        return Ok(());
+    }
+    let mut role = Query::insert();
+    role.into_table("role").columns(["name", "bio", "permissions"]);
+    role.values_panic(
+        ["preheater", "May preheat, and manage their own preheats", r#"["jobs"]"#].map(Expr::value),
+    );
+    manager.execute(role).await
+}
+
+/// Adds `all-jobs` to each JSON list in the column that has all `required` words, in the singular or the plural.
+async fn add_all_jobs(
+    manager: &SchemaManager<'_>,
+    table: &'static str,
+    column: &'static str,
+    required: &[&str],
+) -> Result<(), DbErr> {
+    let all = Query::select().columns(["id", column]).from(table).to_owned();
+    for row in manager.get_connection().query_all(&all).await? {
+        let (id, list): (i64, String) = (row.try_get("", "id")?, row.try_get("", column)?);
+        let mut words: Vec<String> = serde_json::from_str(&list).unwrap_or_default();
+        let has = |name: &&str| words.iter().any(|word| word.trim_end_matches('s') == *name);
+        if required.iter().all(has) && !has(&"all-job") {
+            words.push("all-jobs".to_owned());
+            let mut update = Query::update();
+            update.table(table).value(column, serde_json::json!(words).to_string());
+            update.and_where(ExprTrait::eq(Expr::col("id"), id));
+            manager.execute(update).await?;
+        }
+    }
+    Ok(())
 }
 
 fn table(name: &'static str, columns: impl IntoIterator<Item = ColumnDef>) -> TableCreateStatement {

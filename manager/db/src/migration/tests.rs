@@ -76,6 +76,7 @@ async fn rows_of_the_first_step_survive_all_others_and_each_step_its_repetition(
     let cluster = db.default_cluster(now).await.unwrap();
     assert_eq!((&*cluster.name, &*cluster.peer_config, cluster.preheats), ("old", "{}", true));
     assert!(cluster.schedule);
+    assert_eq!(db.role_named("preheater").await.unwrap().permissions, r#"["jobs"]"#);
     let (token, user) = db.token("aa", now).await.unwrap().unwrap();
     assert_eq!((token.made_with, user.role, user.disabled), (None, UserRole::Root, false));
     assert_eq!(db.job(1).await.unwrap().unwrap().note, "n");
@@ -87,6 +88,41 @@ async fn rows_of_the_first_step_survive_all_others_and_each_step_its_repetition(
     assert!(db.remove_cluster(1, None).await.unwrap());
     let members = member::Entity::find().filter(member::Column::Kind.eq(Kind::Scheduler));
     assert_eq!(members.all(&db.connection).await.unwrap(), [], "they go with their cluster");
+}
+
+#[tokio::test]
+async fn owners_step_widens_tokens_and_only_roles_that_manage_clusters() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = Location::File(directory.path().join("manager.db"));
+    let location = d7y_databases::url_of_this_run().await.map_or(file, |url| url.parse().unwrap());
+    let raw = location.connect(Duty::Migrating).await.unwrap();
+    // The tables of 0.5.0.
+    Migrator::up(&raw, Some(10)).await.unwrap();
+    insert(&raw, "user", row!(name: "root", password_hash: "h", role: "root", created_at: 1)).await;
+    // The stored words, and whether a role and a token with them gain all-jobs.
+    let table = [
+        ("ops", r#"["clusters","jobs"]"#, [true, true]),
+        ("ci", r#"["jobs"]"#, [false, true]),
+        ("preheater", r#"["job","clusters:read"]"#, [false, true]),
+        ("viewer", r#"["clusters","jobs:read"]"#, [false, false]),
+        ("empty", "[]", [false, false]),
+        ("damaged", "[", [false, false]),
+    ];
+    for (name, words, _) in table {
+        insert(&raw, "role", row!(name: name, bio: "", permissions: words)).await;
+        let token = row!(user_id: 1, name: name, hash: name, scopes: words, created_at: 1);
+        insert(&raw, "personal_access_token", token).await;
+    }
+    // As by a manager that is killed before it has recorded the step.
+    Migrator::migrations()[11].up(&SchemaManager::new(&raw)).await.unwrap();
+    raw.close().await.unwrap();
+
+    let db = Database::at(&location).await.unwrap();
+    for (name, words, gains) in table {
+        let token = db.token(name, Timestamp(2)).await.unwrap().unwrap().0;
+        let expected = gains.map(|gains| words.replace(']', if gains { r#","all-jobs"]"# } else { "]" }));
+        assert_eq!([db.role_named(name).await.unwrap().permissions, token.scopes], expected, "{name}");
+    }
 }
 
 #[tokio::test]
