@@ -1,10 +1,13 @@
+use std::ops::RangeInclusive;
+
 use sea_orm::sea_query::Expr;
 use sea_orm::{
     ActiveModelTrait, ActiveValue::NotSet, ColumnTrait, EntityTrait, IntoActiveModel, PaginatorTrait,
-    QueryFilter, QueryOrder,
+    QueryFilter, QueryOrder, QuerySelect,
 };
 
 use crate::database::{Database, DbError, Timestamp, unchanged};
+use crate::entity::job;
 use crate::entity::schedule::{ActiveModel, Column, Entity, Model};
 
 /// Schedules in all, so that the list is at hand.
@@ -45,6 +48,18 @@ impl Database {
     pub async fn due_schedules(&self, now: Timestamp) -> Result<Vec<Model>, DbError> {
         let rows = Entity::find().filter(Column::Paused.eq(false)).filter(Column::NextAt.lte(now.0));
         Ok(rows.order_by_asc(Column::Id).all(&self.connection).await?)
+    }
+
+    /// The newest `most` jobs among these ids whose cause begins with `cause`, the newest first.
+    pub async fn scheduled_jobs(
+        &self,
+        cause: &str,
+        ids: RangeInclusive<i64>,
+        most: u64,
+    ) -> Result<Vec<job::Model>, DbError> {
+        let rows = job::Entity::find().filter(job::Column::Id.between(*ids.start(), *ids.end()));
+        let rows = rows.filter(job::Column::Cause.starts_with(cause)).order_by_desc(job::Column::Id);
+        Ok(rows.limit(most).all(&self.connection).await?)
     }
 
     /// Saves the next time, the arguments, the last job and the note of `after`, unless another manager has already advanced the schedule from `due`.

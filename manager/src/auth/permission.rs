@@ -1,6 +1,10 @@
 use std::fmt;
 use std::str::FromStr;
 
+/// The remedy for a refused change to another user's job, schedule or content.
+pub(crate) const ASK_FOR_ALL_JOBS: &str =
+    "ask that user, or an administrator for the permission all-jobs, which a token also needs as a scope";
+
 /// What a request is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Resource {
@@ -9,6 +13,8 @@ pub(crate) enum Resource {
     SeedPeers,
     Peers,
     Jobs,
+    /// The jobs, schedules, pins and preheated content of other users. It has no route, and widens [`Self::Jobs`].
+    AllJobs,
     Users,
     Roles,
     Providers,
@@ -40,6 +46,7 @@ const NAMES: &[(Resource, &str)] = &[
     (Resource::SeedPeers, "seed-peers"),
     (Resource::Peers, "peers"),
     (Resource::Jobs, "jobs"),
+    (Resource::AllJobs, "all-jobs"),
     (Resource::Users, "users"),
     (Resource::Roles, "roles"),
     (Resource::Providers, "oidc-providers"),
@@ -72,11 +79,11 @@ impl Permission {
 
     /// True for what is of a cluster, or the user's own. Handlers of these look at the caller's reach.
     pub fn is_for_tenants(self) -> bool {
-        use Resource::{Clusters, Jobs, Peers, Schedulers, SeedPeers, Tasks};
+        use Resource::{AllJobs, Clusters, Jobs, Peers, Schedulers, SeedPeers, Tasks};
         match self {
             Self::Open | Self::Own(_) => true,
             Self::Read(resource) | Self::Write(resource) => {
-                matches!(resource, Clusters | Schedulers | SeedPeers | Peers | Jobs | Tasks)
+                matches!(resource, Clusters | Schedulers | SeedPeers | Peers | Jobs | AllJobs | Tasks)
             }
         }
     }

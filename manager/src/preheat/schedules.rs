@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use croner::parser::{CronParser, Seconds, Year};
-use d7y_manager_db::entity::{schedule, user};
+use d7y_manager_db::entity::{job, schedule, user};
 use d7y_manager_db::{DbError, JobState, NewJob, Timestamp};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::json;
@@ -31,6 +31,8 @@ pub(crate) const MAX_CRON_BYTES: usize = 128;
 const MAX_TAGS_AT_ONCE: usize = 5;
 /// More than one user may have schedules, so that a silent registry costs the others one timeout and not one for each schedule.
 const LISTINGS_AT_ONCE: usize = 128;
+/// The jobs of one run are created within this time. Runs are at least a minute apart.
+const RUN_CREATED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The outcome of a schedule's run.
 enum Run {
@@ -65,6 +67,20 @@ impl Manager {
             // These looks overlap, so that a silent registry delays no other.
             every(LOOK_EVERY, MAX_ENTRIES + 1, || self.poll_for_seeds()),
         );
+    }
+
+    /// The jobs of the last run that started any, the newest first. A pattern starts one for each new tag.
+    pub(crate) async fn last_run(&self, row: &schedule::Model) -> Result<Vec<job::Model>, DbError> {
+        let Some(last) = row.last_job_id else { return Ok(Vec::new()) };
+        // Other schedules create their jobs at the same time.
+        let ids = last - (LISTINGS_AT_ONCE * MAX_TAGS_AT_ONCE) as i64..=last;
+        let cause = format!("{CAUSE}{} ", row.id);
+        let mut jobs = self.db.scheduled_jobs(&cause, ids, MAX_TAGS_AT_ONCE as u64).await?;
+        let newest = jobs.first().filter(|job| job.id == last).map(|job| Timestamp(job.created_at));
+        let since = newest.map_or(i64::MAX, |at| at.minus(RUN_CREATED_WITHIN).0);
+        let is_of_tag = |job: &job::Model| job.cause.as_ref().is_some_and(|cause| cause.contains(" tag "));
+        jobs.retain(|job| job.id == last || (is_of_tag(job) && job.created_at >= since));
+        Ok(jobs)
     }
 
     /// Brings back the next times that were counted from a clock that was ahead.

@@ -22,7 +22,7 @@ use super::audit::Record;
 use super::error::ApiError;
 use super::login;
 use crate::auth::pace::{Cost, Payer};
-use crate::auth::permission::{Permission, Resource};
+use crate::auth::permission::{ASK_FOR_ALL_JOBS, Permission, Resource};
 use crate::auth::reach::Reach;
 use crate::auth::rights::{Right, Rights, may_act_unattended};
 use crate::identity;
@@ -156,6 +156,18 @@ impl Caller {
     pub fn needs_all_clusters(&self, to: &str) -> Result<(), ApiError> {
         let problem = || format!("a tenant may not {to}; ask a user with access to all clusters");
         if self.reach == Reach::Whole { Ok(()) } else { Err(ApiError::forbidden(problem())) }
+    }
+
+    pub fn has_all_jobs(&self) -> bool {
+        self.rights.have(Permission::Write(Resource::AllJobs))
+    }
+
+    /// Refuses a change to another user's job or schedule, unless the caller has `all-jobs`.
+    pub fn may_change(&self, noun: &str, owner: i64) -> Result<(), ApiError> {
+        if owner == self.user_id || self.has_all_jobs() {
+            return Ok(());
+        }
+        Err(ApiError::forbidden(format!("this {noun} belongs to another user; {ASK_FOR_ALL_JOBS}")))
     }
 
     pub fn is_pipeline(&self) -> bool {

@@ -23,6 +23,7 @@ use super::file_lookup;
 use super::files;
 use super::job_view::JobView;
 use super::listing::Listing;
+use super::other_keys::OtherKeys;
 use super::pages::Paged;
 use super::preheated;
 use crate::manager::App;
@@ -33,7 +34,14 @@ use crate::preheat::{
 
 pub(super) const MAX_BIO_CHARS: usize = 1024;
 
-/// A new job. Unknown keys, such as those of Harbor and Dragonfly's clients, are ignored.
+/// The keys of Dragonfly's job requests that d7y ignores.
+const IGNORED_KEYS: &str = "cdn_cluster_ids result seed_peer_cluster_ids user_id";
+/// The same for their `args`. Harbor sends some of these.
+const IGNORED_ARGS: &str = "application concurrent_count concurrent_peer_count concurrent_task_count \
+    content_for_calculating_task_id enable_task_id_based_blob_digest filter filteredQueryParams \
+    filtered_query_params hdfs load_to_cache object_storage piece_length tag task_id urls";
+
+/// A new job. Further keys that Harbor and Dragonfly's clients send are ignored, and all others are refused.
 #[derive(Default, Deserialize, JsonSchema)]
 pub(super) struct JobRequest {
     /// Description.
@@ -52,6 +60,9 @@ pub(super) struct JobRequest {
     clusters: Vec<String>,
     /// Makes this job one of several that are judged together.
     request: Option<RequestPart>,
+    #[serde(flatten)]
+    #[schemars(skip)]
+    other: OtherKeys,
 }
 
 /// The content to preheat and the target peers.
@@ -93,18 +104,32 @@ struct ArgsRequest {
     #[schemars(range(min = 1, max = 100))]
     min_share: Option<u32>,
     /// Until this time, peers evict the content only after the rest of their cache. An RFC 3339 time, or a duration from now such as
-    /// 48h; at most 30 days. It replaces an earlier pin of the same content, so 0s ends that pin.
+    /// 48h; at most 30 days. It replaces an earlier pin of the same content, so 0s ends that pin. Shortening another user's pin
+    /// needs the permission `all-jobs`.
     pin_until: Option<String>,
     /// Time limit in nanoseconds, at most a week. 0 means one hour.
     #[serde(default)]
     timeout: u64,
     #[serde(flatten)]
     login: BroughtLogin,
+    #[serde(flatten)]
+    #[schemars(skip)]
+    other: OtherKeys,
+}
+
+/// A registry login for the new job. It is deleted when the job ends.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct RetryRequest {
+    #[serde(flatten)]
+    login: BroughtLogin,
+    #[serde(flatten)]
+    #[schemars(skip)]
+    other: OtherKeys,
 }
 
 /// A registry login for this job only. It is deleted when the job ends.
 #[derive(Default, Deserialize, JsonSchema)]
-pub(super) struct BroughtLogin {
+struct BroughtLogin {
     /// Registry user for this job only.
     username: Option<String>,
     /// Registry password. It is deleted when the job ends.
@@ -226,7 +251,9 @@ pub(super) async fn create(
 
 /// Makes a job that begins at once.
 pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> Result<job::Model, ApiError> {
-    // A pin replaces an earlier one, so it could end that of another user.
+    request.other.refuse("", IGNORED_KEYS)?;
+    request.args.other.refuse("args.", IGNORED_ARGS)?;
+    // All pipelines are one user, so ownership would not protect them from each other.
     if caller.is_pipeline() && (request.kind == REMOVAL || request.args.pin_until.is_some()) {
         return Err(ApiError::forbidden(ONLY_PREHEATS));
     }
@@ -247,21 +274,29 @@ pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> 
         }
     }
     let clusters = app.cluster_ids(&caller.reach, &ids, &request.clusters).await?;
-    Ok(app.begin(app.plan(caller.user_id, &caller.reach, Wish { clusters, ..wish }).await?).await?)
+    start(app, caller, Wish { clusters, ..wish }).await
 }
 
-/// A new job, with the caller's rights, for what one that has failed has left undone.
+async fn start(app: &App, caller: &Caller, wish: Wish) -> Result<job::Model, ApiError> {
+    let is_own_only = (wish.is_removal || wish.args.pin_until.is_some()) && !caller.has_all_jobs();
+    let new = app.plan(caller.user_id, &caller.reach, Wish { is_own_only, ..wish }).await?;
+    match app.refusal_of_plan(&new).await? {
+        Some(why) => Err(ApiError::forbidden(why)),
+        None => Ok(app.begin(new).await?),
+    }
+}
+
+/// A new job, with the caller's rights, for what an ended one has left undone.
 pub(super) async fn retry(
     Call { app, caller }: Call,
     Path(id): Path<i64>,
-    Sent(login): Sent<BroughtLogin>,
+    Sent(RetryRequest { login, other }): Sent<RetryRequest>,
 ) -> Changed<Json<JobView>> {
-    let failed = find(&app, &caller, id).await?;
-    if failed.state != JobState::Failure {
-        return Err(ApiError::conflict(format!("job {id} has not failed")));
-    }
-    let wish = Wish { login: login.check()?, ..app.rest_of(&failed).await? };
-    let job = app.begin(app.plan(caller.user_id, &caller.reach, wish).await?).await?;
+    other.refuse("", "")?;
+    let ended = find(&app, &caller, id).await?;
+    caller.may_change("job", ended.user_id)?;
+    let wish = Wish { login: login.check()?, ..app.rest_of(&ended).await? };
+    let job = start(&app, &caller, wish).await?;
     Ok((made(&job), Json(JobView::of(&job))))
 }
 
@@ -282,6 +317,7 @@ pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Resu
 /// Ends a job that is under way: peers keep what has come. One that has ended stays as it is.
 pub(super) async fn end(Call { app, caller }: Call, Path(id): Path<i64>) -> Result<StatusCode, ApiError> {
     let job = find(&app, &caller, id).await?;
+    caller.may_change("job", job.user_id)?;
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
     app.db.end_job(job.id, JobState::Failure, &format!("{CANCELLED} {by}"), now).await?;

@@ -12,6 +12,7 @@ use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
+use super::job_view::{Outcome, outcome};
 use super::jobs::{self, MAX_BIO_CHARS};
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
@@ -45,6 +46,10 @@ pub(super) struct ScheduleView {
     last_job_id: Option<i64>,
     /// The reason why the last scheduled run started no job, if it started none.
     note: String,
+    /// The outcome of the last run, which has failed if it could start no job. Null before the first job, and after its record was deleted.
+    last_outcome: Option<Outcome>,
+    /// Why the last run failed, or which peers it missed.
+    last_cause: String,
     created_at: String,
 }
 
@@ -103,8 +108,11 @@ pub(super) struct SchedulePatch {
 }
 
 pub(super) async fn list(Call { app, caller }: Call, listing: Listing<ScheduleView>) -> Paged<ScheduleView> {
-    let all = app.db.schedules().await?;
-    Ok(listing.cut(all.iter().map(ScheduleView::from).filter(|view| view.is_shown_to(&caller))))
+    let mut views = Vec::new();
+    for row in app.db.schedules().await? {
+        views.push(ScheduleView::of(&app, &row).await?);
+    }
+    Ok(listing.cut(views.into_iter().filter(|view| view.is_shown_to(&caller))))
 }
 
 pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Shown<ScheduleView> {
@@ -163,7 +171,7 @@ pub(super) async fn create(
         );
         ApiError::conflict( most)
     })?;
-    let view = ScheduleView::from(&row);
+    let view = ScheduleView::of(&app, &row).await?;
     Ok((audit::made(&view), Tagged(view)))
 }
 
@@ -175,6 +183,7 @@ pub(super) async fn change(
     Sent(wanted): Sent<SchedulePatch>,
 ) -> Changed<Tagged<ScheduleView>> {
     let (row, before) = find(&app, &caller, id).await?;
+    caller.may_change("schedule", row.user_id)?;
     // It runs with its user's logins.
     if row.user_id != caller.user_id && (wanted.cron.is_some() || wanted.paused == Some(false)) {
         caller.needs_all_clusters("start another user's schedule")?;
@@ -190,7 +199,7 @@ pub(super) async fn change(
         ..row
     };
     let after = app.db.change_schedule(id, version.seen(&row, &before)?, change).await?;
-    let after = ScheduleView::from(&after.ok_or_else(|| ApiError::missing("schedule", id))?);
+    let after = ScheduleView::of(&app, &after.ok_or_else(|| ApiError::missing("schedule", id))?).await?;
     Ok((audit::changed(before, &after), Tagged(after)))
 }
 
@@ -201,13 +210,14 @@ pub(super) async fn delete(
     version: IfMatch,
 ) -> Changed<StatusCode> {
     let (row, before) = find(&app, &caller, id).await?;
+    caller.may_change("schedule", row.user_id)?;
     let was_there = app.db.remove_schedule(id, version.seen(&row, &before)?).await?;
     was_there.then(|| audit::deleted(before)).ok_or_else(|| ApiError::missing("schedule", id))
 }
 
 async fn find(app: &App, caller: &Caller, id: i64) -> Result<(schedule::Model, ScheduleView), ApiError> {
     let row = app.db.schedule(id).await?.ok_or_else(|| ApiError::missing("schedule", id))?;
-    let view = ScheduleView::from(&row);
+    let view = ScheduleView::of(app, &row).await?;
     if view.is_shown_to(caller) { Ok((row, view)) } else { Err(ApiError::missing("schedule", id)) }
 }
 
@@ -219,12 +229,22 @@ impl ScheduleView {
         self.cron != follow::CRON
             && (caller.reach == Reach::Whole || self.user_id == caller.user_id || is_within)
     }
-}
 
-impl From<&schedule::Model> for ScheduleView {
-    fn from(row: &schedule::Model) -> Self {
+    async fn of(app: &App, row: &schedule::Model) -> Result<Self, ApiError> {
         let args: PreheatArgs = serde_json::from_str(&row.args).unwrap_or_default();
-        Self {
+        let jobs = app.last_run(row).await?;
+        let worst = jobs.iter().min_by_key(|job| match outcome(job) {
+            Outcome::Running => 1,
+            Outcome::Done => 2,
+            _ => 0,
+        });
+        let (last_outcome, last_cause) = match worst.map(|job| (outcome(job), job)) {
+            _ if !row.note.is_empty() => (Some(Outcome::Failed), row.note.clone()),
+            Some((it @ (Outcome::Running | Outcome::Done), _)) => (Some(it), String::new()),
+            Some((it, job)) => (Some(it), format!("job {}: {}", job.id, job.note)),
+            None => (None, String::new()),
+        };
+        Ok(Self {
             id: row.id,
             cron: row.cron.clone(),
             image: args.url.clone(),
@@ -237,7 +257,9 @@ impl From<&schedule::Model> for ScheduleView {
             next_at: (!row.paused).then(|| time(row.next_at)),
             last_job_id: row.last_job_id,
             note: row.note.clone(),
+            last_outcome,
+            last_cause,
             created_at: time(row.created_at),
-        }
+        })
     }
 }

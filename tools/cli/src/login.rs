@@ -37,8 +37,8 @@ pub struct Args {
     /// PEM file with the CA that signed the manager's certificate; later commands remember it. Default: the file in D7Y_MANAGER_CA
     #[arg(long, value_name = "PATH")]
     ca_file: Option<PathBuf>,
-    /// What the token may access, such as jobs or clusters, or all for everything that you may do. Can be repeated
-    #[arg(long, value_name = "RESOURCE", default_value = "jobs")]
+    /// What the token may access as far as your role allows, such as jobs or clusters, or all for everything. Can be repeated
+    #[arg(long, value_name = "RESOURCE", default_values = ["jobs", "all-jobs"])]
     scope: Vec<String>,
     /// Lifetime of the token, or never. A token that expires cannot create users, roles or providers; use --as-user on those commands
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = end)]

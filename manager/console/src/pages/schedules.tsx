@@ -1,9 +1,11 @@
 import { Group, Text } from "@mantine/core";
-import { change, useMay, useLive } from "../api";
-import { date } from "../format";
+import type { ComponentProps } from "react";
+import { change, useLive, useMayChange } from "../api";
+import { zonedDate } from "../format";
 import { t } from "../i18n";
-import { Ask, IN_ROW } from "../parts/forms";
-import { Loaded, Rows, Section, To } from "../parts/layout";
+import { Ask, Delete, IN_ROW } from "../parts/forms";
+import { Loaded, Note, Rows, Section, To } from "../parts/layout";
+import { OutcomeBadge } from "../parts/outcome";
 import type { Job } from "../types";
 
 type Schedule = {
@@ -11,30 +13,43 @@ type Schedule = {
   cron: string;
   image: string;
   args: Job["args"];
+  cluster_ids: number[];
   paused: boolean;
+  user_id: number;
   next_at: string | null;
   last_job_id: number | null;
-  note: string;
+  last_outcome: ComponentProps<typeof OutcomeBadge>["outcome"] | null;
+  last_cause: string;
 };
 
-function Actions({ id, paused, image }: Schedule) {
+function Actions({ id, paused, image, user_id }: Schedule) {
   const path = `schedules/${id}`;
+  if (!useMayChange(user_id)) return null;
   return (
     <Group gap="xs" justify="end" wrap="nowrap">
       <Ask verb={paused ? t("Resume") : t("Pause")} look={IN_ROW} submit={() => change("PATCH", path, { paused: !paused })}>
         <Text>{t("Runs that fall within the pause are skipped.")}</Text>
       </Ask>
-      <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", path)}>
+      <Delete path={path}>
         <Text className="wrap">{t("{0} will no longer be preheated on this schedule.", image)}</Text>
-      </Ask>
+      </Delete>
     </Group>
   );
 }
 
+const lastRunOf = ({ last_job_id: job, last_outcome: outcome, last_cause: cause }: Schedule) => (
+  <>
+    {outcome && <OutcomeBadge outcome={outcome} />} {job ? <To href={`/preheats/${job}`}>#{job}</To> : !outcome && "–"}
+    {cause && <div className="wrap">{cause}</div>}
+  </>
+);
+
 /** Nothing while there is none. */
 export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => string }) {
-  const [schedules, mayWrite] = [useLive<Schedule[]>("schedules?per_page=1000"), useMay("write jobs")];
-  if (!schedules.data?.length) return null;
+  const schedules = useLive<Schedule[]>("schedules?per_page=1000");
+  const clusters = useLive<{ clusters: { id: number; name: string }[] }>("preheat-settings").data?.clusters;
+  const nameOf = (id: number) => clusters?.find((cluster) => cluster.id === id)?.name ?? `#${id}`;
+  if (!schedules.error && !schedules.data?.length) return null;
   return (
     <Section title={t("Schedules")}>
       <Loaded of={schedules}>
@@ -42,20 +57,28 @@ export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => str
           <Rows
             rows={rows}
             columns={[
-              [t("Image"), (row) => <div className="wrap">{row.image}</div>],
-              [t("Times (UTC)"), (row) => <code>{row.cron}</code>],
-              [t("Where"), scopeOf],
-              [t("Next run"), (row) => (row.next_at ? date(row.next_at) : t("Paused"))],
               [
-                t("Last preheat"),
-                ({ last_job_id: job, note }) => (
-                  <>
-                    {job ? <To href={`/preheats/${job}`}>#{job}</To> : "–"}
-                    {note && <div className="wrap">{note}</div>}
-                  </>
+                t("Image"),
+                ({ image, args }) => (
+                  <div className="wrap">
+                    {image}
+                    <Note>{t("Platform: {0}", args.own_platforms ? t("each node's own") : args.platform)}</Note>
+                  </div>
                 ),
               ],
-              ["", (row) => mayWrite && <Actions {...row} />],
+              [
+                t("Where"),
+                (row) => (
+                  <div className="wrap">
+                    {row.cluster_ids.map(nameOf).join(", ") || t("All clusters")}
+                    <Note>{scopeOf(row)}</Note>
+                  </div>
+                ),
+              ],
+              [t("Times (UTC)"), (row) => <code>{row.cron}</code>],
+              [t("Next run"), (row) => (row.next_at ? zonedDate(row.next_at) : t("Paused"))],
+              [t("Last preheat"), lastRunOf],
+              ["", (row) => <Actions {...row} />],
             ]}
           />
         )}

@@ -13,6 +13,7 @@ use crate::manager::Manager;
 use crate::preheat::content::Variant;
 use crate::preheat::fleet::View;
 use crate::preheat::order::{NEWEST_JOBS, Terms, is_removal};
+use crate::preheat::ownership::Intent;
 use crate::preheat::place::{self, NO_ANSWER, Schedulers};
 
 const TOO_OLD: &str = "the peer or its scheduler is too old to remove content; upgrade it";
@@ -44,6 +45,23 @@ impl Run {
         })
     }
 
+    /// Fails a job that is ready, if its content belongs to another user. Each new variant is checked before a peer gets it.
+    pub async fn check_owners(&mut self, manager: &Manager, prepared: Prepared) -> Result<Prepared, DbError> {
+        if !matches!(prepared, Prepared::Ready) || self.checked_variants == self.content.variants().len() {
+            return Ok(prepared);
+        }
+        if let Some(why) = manager.refusal(&self.intent(&self.target.clusters)).await? {
+            return Ok(Prepared::Fails(why));
+        }
+        self.checked_variants = self.content.variants().len();
+        Ok(prepared)
+    }
+
+    fn intent<'a>(&'a self, clusters: &'a [i64]) -> Intent<'a> {
+        let Self { row, terms, content, .. } = self;
+        Intent { user_id: row.user_id, clusters, is_removal: is_removal(row), terms, content }
+    }
+
     /// Returns true if any peer has answered.
     pub(super) async fn remove(
         &mut self,
@@ -63,14 +81,14 @@ impl Run {
         if open.is_empty() {
             return Ok(false);
         }
-        let claims = self.claims_of_other_names(manager, cluster).await?;
+        let mut claims = self.claims_of_other_names(manager, cluster).await?;
+        claims.extend(manager.claims_of_other_users(&self.intent(&[cluster])).await?);
         let (mut rows, mut silent) = (BTreeMap::new(), Vec::new());
         // A layer that two variants share stays until the keep times of both have ended, so the first is asked again after the last.
         let variants = self.content.variants();
         for (scheduler, mut peers) in open {
             for variant in variants.iter().chain(&variants[..variants.len().saturating_sub(1)]) {
-                if let Some(job) = claims.get(&variant.manifest) {
-                    let kept_because = format!("job {job} keeps or pins it under another name");
+                if let Some(kept_because) = claims.get(&variant.manifest).cloned() {
                     let parts = vec![wire::RemovedPart { freed_bytes: 0, kept_because }; variant.tasks.len()];
                     let answer = wire::Answer { parts, ..wire::Answer::default() };
                     for peer in peers.iter().map(|name| (cluster, name.clone())) {
@@ -98,13 +116,13 @@ impl Run {
         Ok(has_moved)
     }
 
-    /// The manifests that a preheat of another name still keeps or pins, each with that job. Peers know content only by its tasks, so
+    /// The manifests that a preheat of another name still keeps or pins, each with the reason. Peers know content only by its tasks, so
     /// the removal of a release candidate's tag would take the release with it. A removal by digest means the content itself.
     async fn claims_of_other_names(
         &self,
         manager: &Manager,
         cluster: i64,
-    ) -> Result<HashMap<String, i64>, DbError> {
+    ) -> Result<HashMap<String, String>, DbError> {
         let (mut claims, now) = (HashMap::new(), manager.clock.wall().0);
         if self.terms.args.image().is_some_and(|image| matches!(image.version, Version::Digest(_))) {
             return Ok(claims);
@@ -112,17 +130,22 @@ impl Run {
         let (jobs, _) = manager.db.jobs(None, &Selection::page(1, NEWEST_JOBS)).await?;
         let mut removed = Vec::from_iter(self.terms.args.url.split('#').next().map(str::to_owned));
         for job in jobs.iter().filter(|job| job.cluster_ids().contains(&cluster)) {
-            let Some(Terms { args, resolution, keep_seconds, .. }) = Terms::of(job) else { continue };
+            let Some(Terms { args, resolution, keep_seconds, is_own_only, .. }) = Terms::of(job) else {
+                continue;
+            };
             let is_kept = job.updated_at + i64::from(keep_seconds) * 1000 > now;
             let is_pinned = args.pin_seconds() * 1000 > now.unsigned_abs();
             if is_removal(job) {
-                removed.extend(args.url.split('#').next().map(str::to_owned));
+                // A removal without `all-jobs` may have left the name's content in place.
+                let counts = !is_own_only || job.user_id == self.row.user_id;
+                removed.extend(args.url.split('#').next().filter(|_| counts).map(str::to_owned));
             } else if job.state == JobState::Success
                 && (is_kept || is_pinned)
                 && !removed.iter().any(|name| args.has_name(name))
             {
                 let manifests = resolution.variants.into_iter().map(|variant| variant.manifest);
-                claims.extend(manifests.chain(job.manifest.clone()).map(|manifest| (manifest, job.id)));
+                let reason = format!("job {} keeps or pins it under another name", job.id);
+                claims.extend(manifests.chain(job.manifest.clone()).map(|it| (it, reason.clone())));
             }
         }
         Ok(claims)
