@@ -1,6 +1,7 @@
 //! What the tables looked like, step by step. A step that has been released is never changed.
 
 use sea_orm::ConnectionTrait;
+use sea_orm::sea_query::ExprTrait;
 use sea_orm_migration::prelude::*;
 use sea_orm_migration::schema::{
     big_integer, big_integer_null, big_pk_auto, binary, blob, boolean, integer, string, string_null,
