@@ -47,13 +47,14 @@ export async function keepClusters({ page, dialog, role, see, follow, press, sub
   await press("Review changes");
   await see("scopes.cidrs: not set → 10.7.0.0/16");
   await press("Apply");
-  await see("Another user has changed this cluster");
-  await see("scopes.cidrs: 10.9.0.0/16 → 10.7.0.0/16");
+  await see("Another user has made the changes below");
+  await see("bio: not set → theirs");
+  await see("scopes.cidrs: 10.9.0.0/16 → 10.7.0.0/16,10.9.0.0/16");
   await judge("cluster-difference");
   await press("Apply");
   await dialog.waitFor({ state: "hidden" });
   const { bio, scopes, preheats, peer_cluster_config: keys } = await elsewhere(page, "GET", path);
-  assert.deepEqual([bio, scopes.idc, scopes.cidrs, preheats], ["theirs", "fra1", ["10.7.0.0/16"], false]);
+  assert.deepEqual([bio, scopes.idc, scopes.cidrs, preheats], ["theirs", "fra1", ["10.7.0.0/16", "10.9.0.0/16"], false]);
   assert.deepEqual(JSON.parse(keys.applications), [{ name: "training", priority: "low" }]);
   assert.deepEqual(JSON.parse(keys["proxy.block"]), ["^https://bad\\.example/"]);
 
