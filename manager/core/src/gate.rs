@@ -164,12 +164,14 @@ impl Gate {
         self.ending(evidence).into_iter().map(outcome).collect()
     }
 
-    /// The reason why a job makes no progress, if a whole cluster or a failed check is the cause.
+    /// The reason why a job makes no progress, if a whole cluster, an offline peer or a failed check is the cause.
     pub fn delay(&self, job: usize, now: Now<'_>) -> Option<String> {
         let tallies = self.own(job, Evidence { now, answers: None });
         tallies.iter().find_map(|tally| tally.obstacle().or_else(|| tally.awaited())).or_else(|| {
-            let problem =
-                |peer: &PeerKey| self.peers.get(peer)?.problem.as_ref()?.reason().map(str::to_owned);
+            let problem = |peer: &PeerKey| match is_connected(now, peer) {
+                true => self.peers.get(peer)?.problem.as_ref()?.reason().map(str::to_owned),
+                false => Some("it is offline".to_owned()),
+            };
             self.chosen(job).find_map(|peer| Some(format!("peer {}: {}", peer.1, problem(peer)?)))
         })
     }

@@ -67,6 +67,14 @@ impl Target {
         self.candidates(cluster, Role::Node)
     }
 
+    /// The peers that a job would choose now, and the offline ones that it would miss. If the scope needs only some, they are examples.
+    pub fn peers<'a>(&'a self, cluster: &'a Cluster) -> Vec<(&'a str, &'a Peer)> {
+        let mut names = self.choose(cluster, &BTreeSet::new(), &Sha256Digest([0; 32]));
+        let missed = self.missed(cluster, &names.iter().copied().collect());
+        names.extend(missed);
+        names.into_iter().filter_map(|name| Some((name, cluster.peers.get(name)?))).collect()
+    }
+
     /// The platforms of the connected nodes that the job could choose in this cluster. A seed needs all of them.
     pub fn platforms<'a>(&self, cluster: &'a Cluster) -> BTreeSet<&'a str> {
         let mut named = self.named_in(cluster).filter_map(|name| cluster.peers.get(name)).peekable();

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use d7y_types::Content;
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
-    ActiveModelTrait, ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel,
-    PaginatorTrait, QueryFilter, QueryOrder, QuerySelect,
+    ActiveModelTrait, ActiveValue::Set, ColumnTrait, Condition, ConnectionTrait, EntityTrait,
+    IntoActiveModel, PaginatorTrait, QueryFilter, QueryOrder, QuerySelect,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use crate::credentials;
 use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{credential, layer, placement};
-use crate::selection::Selection;
+use crate::selection::{Order, Selection};
 use crate::vault::{RegistryLogin, Vault, VaultError};
 
 /// Jobs removed in one step; the next step takes more.
@@ -49,6 +49,11 @@ pub struct Ending {
     pub job: i64,
     pub state: State,
     pub note: String,
+}
+
+impl Ending {
+    /// The beginning of the note of a job that a user has ended.
+    pub const CANCELLED: &str = "cancelled by";
 }
 
 /// The JSON in a row of a job's tasks. Older managers store a signed URL in the task itself, and ignore `sealed_url`.
@@ -124,9 +129,18 @@ impl Database {
             sets.retain(|set| serde_json::from_str(set).is_ok_and(is_within));
             rows = rows.filter(Column::Clusters.is_in(sets));
         }
+        let mut selection = selection.clone();
+        for (_, wanted) in selection.equal.extract_if(.., |(field, _)| *field == "outcome") {
+            rows = rows.filter(sea_orm::sea_query::ExprTrait::eq(outcome(), wanted));
+        }
+        rows = match selection.sort.take_if(|(field, _)| *field == "outcome") {
+            Some((_, Order::Ascending)) => rows.order_by_asc(outcome()),
+            Some((_, Order::Descending)) => rows.order_by_desc(outcome()),
+            None => rows,
+        };
         let fields =
             [Column::Id, Column::State, Column::UserId, Column::Bio, Column::Args, Column::CreatedAt];
-        self.select(rows, &fields, selection).await
+        self.select(rows, &fields, &selection).await
     }
 
     /// Frees the jobs of whoever used this database before, for the one who has it to itself now.
@@ -302,6 +316,20 @@ impl Database {
         }
         Ok(counts)
     }
+}
+
+/// A job's outcome as the API names it. The arguments have these keys only if the job missed peers.
+fn outcome() -> Expr {
+    let missed = Condition::any()
+        .add(Column::Args.contains(r#""missed":["#))
+        .add(Column::Args.contains(r#""missed_peers":"#));
+    let has_succeeded = || Column::State.eq(State::Success);
+    Expr::case(Column::State.eq(State::Pending), "running")
+        .case(Condition::all().add(has_succeeded()).add(missed), "partial")
+        .case(has_succeeded(), "done")
+        .case(Column::Note.starts_with(Ending::CANCELLED), "stopped")
+        .finally("failed")
+        .into()
 }
 
 /// A job that has ended stays as it is.

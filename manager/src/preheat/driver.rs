@@ -13,6 +13,8 @@ use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::answer::Delivery;
 use d7y_types::Sha256Digest;
 use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::ending::Ending;
 use super::fleet::{Fleet, View};
@@ -24,6 +26,10 @@ use crate::manager::Manager;
 
 /// The time that a step has for the registry when the job's time is over.
 const LAST_STEP: Duration = Duration::from_secs(2);
+/// After this time without an answer from a registry, a job's note says what it waits for.
+const SLOW_REGISTRY: Duration = Duration::from_secs(3);
+const AWAITS_REGISTRY: &str = "waiting for the registry to answer";
+const AWAITS_OTHER_JOB: &str = "waiting for the registry of another job of this request";
 /// The interval at which the Kubernetes Nodes are listed. They are also listed before each check.
 const NODES_EVERY: Duration = Duration::from_secs(15);
 
@@ -179,17 +185,26 @@ impl<'a> Driver<'a> {
     /// Returns true if all jobs are ready. One that fails ends at once, even while the registry of another is silent.
     async fn prepare(&mut self, clusters: &[Cluster]) -> Result<bool, DbError> {
         let (site, deadline, has_gate) = (self.site, self.deadline, self.gate.is_some());
+        // It closes when every job has dropped its receiver.
+        let all_prepared = &watch::Sender::new(());
         let mut steps = Vec::new();
         for run in &mut self.runs {
+            let preparing = all_prepared.subscribe();
             steps.push(async move {
                 let left = deadline.saturating_duration_since(Instant::now()).max(LAST_STEP);
-                let prepared = match tokio::time::timeout(left, run.prepare(&site.manager, clusters)).await {
-                    Ok(prepared) => prepared?,
-                    Err(_) if has_gate => Prepared::Ready,
-                    Err(_) => Prepared::Waits("the registry has not answered yet".to_owned()),
+                let prepared = match prepare_within(left, run, &site.manager, clusters).await? {
+                    Some(prepared) => prepared,
+                    None if has_gate => Prepared::Ready,
+                    None => Prepared::Waits("the registry has not answered yet".to_owned()),
                 };
+                drop(preparing);
                 match prepared {
-                    Prepared::Ready => return Ok(true),
+                    Prepared::Ready => {
+                        if timeout(SLOW_REGISTRY, all_prepared.closed()).await.is_err() {
+                            run.note(&site.manager, AWAITS_OTHER_JOB.to_owned()).await?;
+                        }
+                        return Ok(true);
+                    }
                     Prepared::Waits(why) if Instant::now() < deadline => run.note(&site.manager, why).await?,
                     Prepared::Waits(why) => site.fail(run.row(), format!("{OUT_OF_TIME}: {why}")).await?,
                     Prepared::Fails(why) => site.fail(run.row(), why).await?,
@@ -312,6 +327,36 @@ impl<'a> Driver<'a> {
         answers.extend(join_all(queries).await.into_iter().flatten());
         answers
     }
+}
+
+/// Returns None after the time limit. Meanwhile, a job without a note gets one that names the slow registry as the cause.
+async fn prepare_within(
+    limit: Duration,
+    run: &mut Run,
+    manager: &Manager,
+    clusters: &[Cluster],
+) -> Result<Option<Prepared>, DbError> {
+    let (job, has_note) = (run.row().id, !run.row().note.is_empty());
+    let ended = watch::Sender::new(());
+    let preparing = ended.subscribe();
+    let prepare = async {
+        let prepared = timeout(limit, run.prepare(manager, clusters)).await;
+        drop(preparing);
+        prepared.ok().transpose()
+    };
+    let remark = async {
+        let is_slow = !has_note && timeout(SLOW_REGISTRY, ended.closed()).await.is_err();
+        if is_slow {
+            manager.db.note(job, AWAITS_REGISTRY, manager.clock.wall()).await?;
+        }
+        Ok::<_, DbError>(is_slow)
+    };
+    let (prepared, is_slow) = tokio::join!(prepare, remark);
+    if is_slow? {
+        // The run must know its note, or it would not clear it.
+        run.note(manager, AWAITS_REGISTRY.to_owned()).await?;
+    }
+    prepared
 }
 
 /// `orders` has the name of each order that was checked, with its job.

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use d7y_manager_core::{Holders, Target};
 use d7y_manager_db::entity::{cluster, job, peer};
-use d7y_manager_db::{DbError, Kind, NewJob, PlacementState, RegistryLogin};
+use d7y_manager_db::{DbError, Ending, JobState, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_types::Content;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::content::Resolution;
+use super::progress::Rate;
 use super::request::{PreheatArgs, RequestPart};
 use crate::auth::reach::Reach;
 use crate::manager::Manager;
@@ -23,7 +24,7 @@ const KEEP_SECONDS: u32 = 3600;
 /// The beginning of the note of a job that lacked only time.
 pub(crate) const OUT_OF_TIME: &str = "timed out";
 /// The beginning of the note of a job that a user has ended.
-pub(crate) const CANCELLED: &str = "cancelled by";
+pub(crate) const CANCELLED: &str = Ending::CANCELLED;
 /// The type of a job that removes content, as Dragonfly names it.
 pub(crate) const REMOVAL: &str = "delete_task";
 /// The jobs that are searched for earlier preheats.
@@ -53,6 +54,11 @@ pub(crate) struct Terms {
     /// Recorded when the job ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<Missed>,
+    /// The number of peers that the job did not reach or finish, if there are any. Recorded when the job ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed_peers: Option<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
     /// A reference to the Kubernetes pod that has caused the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_pod: Option<Value>,
@@ -129,6 +135,11 @@ impl Terms {
 
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("terms are plain data")
+    }
+
+    /// Rows of release 0.5.0 have only the list of the peers that were not reached.
+    pub fn missed_count(&self) -> usize {
+        self.missed_peers.unwrap_or(self.missed.len())
     }
 
     /// None if the row is malformed.
@@ -220,13 +231,14 @@ impl Manager {
         }
     }
 
-    /// The rest of a job that has failed: the same layers, for the peers that lack some and the clusters in which it never began.
+    /// The rest of a job that has ended: the same layers, for the peers that it missed or did not finish, and the clusters in which it never began.
     pub(crate) async fn rest_of(&self, job: &job::Model) -> Result<Wish, Unwished> {
         let nothing =
-            || Unwished::Conflict(format!("job {} has nothing left to retry; start a new preheat", job.id));
+            || Unwished::Conflict(format!("job {} has nothing left to retry; start a new job", job.id));
         let Terms { args, mut chosen, missed, resolution, .. } = Terms::of(job).ok_or_else(nothing)?;
         let (rows, existing) = (self.db.placements(job.id).await?, self.db.clusters().await?);
-        let has_begun = |cluster: i64| rows.iter().any(|row| row.cluster_id == cluster);
+        let has_begun =
+            |cluster: i64| job.state == JobState::Success || rows.iter().any(|row| row.cluster_id == cluster);
         chosen.retain(|(cluster, _)| !has_begun(*cluster));
         let lacking = rows.iter().filter(|row| row.state != PlacementState::Done);
         chosen.extend(lacking.map(|row| (row.cluster_id, row.peer.clone())));
@@ -281,7 +293,7 @@ impl Manager {
         Ok(all)
     }
 
-    async fn clusters_in(&self, reach: &Reach) -> Result<Vec<cluster::Model>, DbError> {
+    pub(crate) async fn clusters_in(&self, reach: &Reach) -> Result<Vec<cluster::Model>, DbError> {
         let mut all = self.db.clusters().await?;
         all.retain(|cluster| reach.has(cluster.id));
         Ok(all)

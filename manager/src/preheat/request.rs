@@ -175,7 +175,7 @@ impl PreheatArgs {
         end.map_or(0, |end| end.timestamp().unsigned_abs())
     }
 
-    fn parsed_scope(&self) -> Result<Scope, String> {
+    pub fn parsed_scope(&self) -> Result<Scope, String> {
         match (Scope::parse(&self.scope, self.percentage)?, self.count) {
             (scope, None) => Ok(scope),
             (_, Some(0)) => Err("count must be at least 1".to_owned()),

@@ -22,6 +22,7 @@ use super::order::{Keyring, Missed, OUT_OF_TIME, Terms, is_removal};
 use super::pending_pods::has_waited_enough;
 use super::place::Seen;
 use super::placed::Placed;
+use super::progress::Meter;
 use super::request::MAX_IPS;
 use super::resolve::{Reader, ResolveError};
 use super::schedules;
@@ -43,6 +44,7 @@ pub(super) struct Run {
     content: JobContent,
     access: Access,
     placed: Placed,
+    meter: Meter,
     /// The variants that each peer has been given.
     assigned: BTreeMap<PeerKey, BTreeSet<usize>>,
     /// By a scheduler's address and a variant.
@@ -80,7 +82,7 @@ impl Run {
             let variant = usize::try_from(row.layer).ok().and_then(|task| content.variant_of_task(task));
             assigned.entry((row.cluster_id, row.peer.clone())).or_default().extend(variant);
         }
-        let (access, seen, stalled, mismatch, registry_failure) = Default::default();
+        let (access, meter, seen, stalled, mismatch, registry_failure) = Default::default();
         Ok(Some(Self {
             row,
             terms,
@@ -88,6 +90,7 @@ impl Run {
             content,
             access,
             placed,
+            meter,
             assigned,
             seen,
             stalled,
@@ -223,6 +226,7 @@ impl Run {
         let problem = |(id, name): &PeerKey| {
             clusters.iter().find(|it| it.id == *id)?.peers.get(name)?.node.as_ref()?.problem.clone()
         };
+        self.terms.missed_peers = Some(outcome.missed.len() + outcome.lacking.len()).filter(|it| *it > 0);
         let missed = outcome.missed.iter().map(|peer| (peer.clone(), problem(peer)));
         let (mut rows, mut missed) = (Vec::new(), Vec::from_iter(missed));
         for (peer, why) in outcome.lacking {

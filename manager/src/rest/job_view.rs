@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use d7y_manager_core::Holders;
 use d7y_manager_db::entity::job;
-use d7y_manager_db::{JobState, Placement, PlacementState, Stored};
+use d7y_manager_db::{JobState, Placement, PlacementState, Stored, Timestamp};
 use d7y_types::{Content, Sha256Digest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -12,7 +12,9 @@ use serde::Serialize;
 use super::files;
 use super::listing::Listed;
 use super::pages::time;
-use crate::preheat::{OUT_OF_TIME, PreheatArgs, RequestPart, Terms, Variant, announced};
+use crate::preheat::{
+    Bytes, CANCELLED, OUT_OF_TIME, PreheatArgs, RequestPart, Terms, Variant, announced, is_removal, share,
+};
 
 /// A preheat, or a removal.
 #[derive(Serialize, JsonSchema)]
@@ -27,8 +29,13 @@ pub(super) struct JobView {
     bio: String,
     #[serde(rename = "type")]
     kind: String,
-    /// PENDING, SUCCESS or FAILURE.
+    /// PENDING, SUCCESS or FAILURE, as in Dragonfly. `outcome` is more exact.
     state: String,
+    outcome: Outcome,
+    /// The number of peers in the job's scope that it did not reach or finish. Known once the job has ended.
+    missed_peers: usize,
+    /// The time from the job's creation until its end, or until now.
+    duration_ms: u64,
     /// A copy of `args.url`.
     url: String,
     args: PreheatArgs,
@@ -59,6 +66,29 @@ pub(super) struct JobView {
     progress: Option<JobProgress>,
 }
 
+/// The result of a job. `partial` is a success that missed some peers, and `stopped` a job that a user has cancelled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "JobOutcome")]
+pub(super) enum Outcome {
+    Running,
+    Done,
+    Partial,
+    Failed,
+    Stopped,
+}
+
+/// `Database::jobs` has the same rule in SQL, to filter and sort by it.
+pub(super) fn outcome(job: &job::Model) -> Outcome {
+    match job.state {
+        JobState::Pending => Outcome::Running,
+        JobState::Success if Terms::of(job).is_some_and(|it| it.missed_count() > 0) => Outcome::Partial,
+        JobState::Success => Outcome::Done,
+        JobState::Failure if job.note.starts_with(CANCELLED) => Outcome::Stopped,
+        JobState::Failure => Outcome::Failed,
+    }
+}
+
 /// One manifest of a job's image.
 #[derive(Serialize, JsonSchema)]
 struct JobPlatform {
@@ -82,7 +112,7 @@ struct MissedPeer {
 }
 
 impl Listed for JobView {
-    const FIELDS: &'static [&'static str] = &["id", "state", "user_id", "bio"];
+    const FIELDS: &'static [&'static str] = &["id", "state", "outcome", "user_id", "bio"];
     const TIMES: &'static [&'static str] = &["url", "created_at"];
 }
 
@@ -139,6 +169,15 @@ struct PeerResult {
 /// The progress of each layer on each peer.
 #[derive(Serialize, JsonSchema)]
 struct JobProgress {
+    /// The bytes that the chosen peers have, summed over all of them. A layer counts with its size in the registry. In a removal, the
+    /// bytes that were freed. Null until a peer is chosen.
+    bytes_done: Option<u64>,
+    /// The bytes that they need in all. Null while that is unknown, and in a removal.
+    bytes_total: Option<u64>,
+    /// The recent rate of all peers together. Null if there was no progress in the last 5 s, and once the job has ended.
+    bytes_per_second: Option<u64>,
+    /// The time until the end at that rate. Null if the rate or the total is unknown.
+    seconds_left: Option<u64>,
     layers: Vec<JobLayer>,
     placements: Vec<JobPlacement>,
     /// Peers that the job did not reach, at most 1000. Known once the job has ended.
@@ -170,6 +209,8 @@ struct JobPlacement {
     bytes_done: i64,
     /// Total size in bytes. 0 until it is known.
     bytes_total: i64,
+    /// The part of the layer that the peer has, from 0 to 1.
+    share: f64,
     /// Why it failed or waits. In a removal that is done, why the layer stays.
     error: String,
 }
@@ -180,13 +221,27 @@ impl JobView {
     }
 
     pub fn with_progress(job: &job::Model, layers: &[Content], placements: &[Placement]) -> Self {
-        let missed = Terms::of(job).unwrap_or_default().missed.into_iter().map(|peer| MissedPeer {
+        let Terms { missed, rate, .. } = Terms::of(job).unwrap_or_default();
+        let freed =
+            || placements.iter().map(|row| row.bytes_done.unsigned_abs()).fold(0, u64::saturating_add);
+        let Bytes { done, total } = match is_removal(job) {
+            true => Bytes { done: freed(), total: None },
+            false => Bytes::of(layers, placements.iter()),
+        };
+        let rate = rate.filter(|_| job.state == JobState::Pending).and_then(|rate| rate.at(Timestamp::now()));
+        let missed = missed.into_iter().map(|peer| MissedPeer {
             scheduler_cluster_id: peer.cluster,
             peer: peer.name,
             offline_since: peer.offline_since.map(time),
             reason: peer.reason,
         });
         let progress = JobProgress {
+            bytes_done: (!placements.is_empty()).then_some(done),
+            bytes_total: total,
+            bytes_per_second: rate,
+            seconds_left: total
+                .zip(rate)
+                .map(|(total, rate)| total.saturating_sub(done).div_ceil(rate.max(1))),
             missed: missed.collect(),
             layers: layers.iter().map(Into::into).collect(),
             placements: placements.iter().map(Into::into).collect(),
@@ -196,6 +251,8 @@ impl JobView {
 
     fn with(job: &job::Model, placements: &[Placement]) -> Self {
         let (terms, clusters) = (Terms::of(job).unwrap_or_default(), job.cluster_ids());
+        let missed_peers = terms.missed_count();
+        let until = if job.state == JobState::Pending { Timestamp::now().0 } else { job.updated_at };
         let Terms { args, request, holders, resolution, keep_seconds, .. } = terms;
         let platform = |Variant { platforms, built_for, manifest, tasks, .. }| JobPlatform {
             platform: (!platforms.is_empty()).then(|| platforms.join(",")).or(built_for),
@@ -230,6 +287,9 @@ impl JobView {
             bio: job.bio.clone(),
             kind: job.kind.clone(),
             state: state.clone(),
+            outcome: outcome(job),
+            missed_peers,
+            duration_ms: u64::try_from(until.saturating_sub(job.created_at)).unwrap_or(0),
             url: args.url.clone(),
             args,
             user_id: job.user_id,
@@ -303,6 +363,7 @@ impl From<&Placement> for JobPlacement {
             state: row.state.to_value(),
             bytes_done: row.bytes_done,
             bytes_total: row.bytes_total,
+            share: share(row),
             error: row.error.clone(),
         }
     }

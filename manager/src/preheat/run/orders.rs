@@ -1,6 +1,7 @@
 //! A preheat at the schedulers: one order for each variant and scheduler, repeated in every step.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use d7y_manager_core::{Cluster, PeerKey};
 use d7y_manager_db::DbError;
@@ -11,6 +12,7 @@ use crate::manager::Manager;
 use crate::preheat::fleet::{self, View};
 use crate::preheat::order::is_removal;
 use crate::preheat::place::{self, Order, Schedulers, Unplaced};
+use crate::preheat::progress::{Bytes, Rate};
 
 impl Run {
     /// Passes the job to its connected peers in this cluster, and keeps their progress. Returns true if any has made some.
@@ -58,6 +60,11 @@ impl Run {
                         .await?;
                 }
             }
+        }
+        let done = Bytes::of(self.content.tasks(), self.placed.all()).done;
+        if let Some(bytes_per_second) = self.meter.sample(Instant::now(), done) {
+            self.terms.rate = Some(Rate { bytes_per_second, measured_at: manager.clock.wall().0 });
+            self.save_terms(manager).await?;
         }
         Ok(has_moved)
     }
