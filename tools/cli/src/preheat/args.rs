@@ -64,7 +64,7 @@ pub struct Args {
     /// Cancel this job. Peers keep what they have downloaded
     #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS, conflicts_with = "retry")]
     pub cancel: Option<i64>,
-    /// Preheat again on the peers that this failed job did not finish or reach
+    /// Repeat this preheat or removal on the peers that it did not finish or reach
     #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS)]
     pub retry: Option<i64>,
     /// Preheat on this cron schedule in UTC, such as '0 3 * * *', instead of now. With a * in the tag, each run preheats the new tags that match. `d7y schedule` lists and deletes schedules

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use d7y_command::table::amount;
+use humantime::format_duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::job::{Job, State, Totals};
@@ -55,8 +56,7 @@ pub async fn until_certain(
         if all.is_hidden() && Instant::now() > next_line {
             next_line = Instant::now() + LINE_EVERY;
             for (job, bar) in jobs.iter().zip(&bars).filter(|(job, _)| job.state() == State::Running) {
-                let [done, total] = [bar.position(), bar.length().unwrap_or(0)].map(amount);
-                eprintln!("d7y: {}: job {} has {done} of {total}; {}", job.label.name, job.id, bar.message());
+                eprintln!("d7y: {}: job {}: {}", job.label.name, job.id, bar.message());
             }
         }
         tokio::time::sleep(POLL_EVERY).await;
@@ -81,20 +81,59 @@ async fn poll(api: &Api, job: &mut Job, bar: &ProgressBar, give_up: Instant) -> 
         job.id
     );
     job.answer = answer;
-    let Totals { bytes_done, bytes_total, peers_done, peers, .. } = job.totals();
-    bar.set_length(bytes_total);
-    bar.set_position(bytes_done);
-    bar.set_message(match job.note() {
-        "" => format!("{peers_done} of {peers} peers"),
-        note => note.to_owned(),
-    });
+    let (done, total) = job.figure("bytes_done").zip(job.figure("bytes_total")).unwrap_or((0, 1));
+    bar.set_length(total);
+    bar.set_position(done);
+    bar.set_message(status(job));
     Ok(())
 }
 
+/// Such as `5.0 MB of 42.0 MB, 4.0 MB/s, 10s left, 0 of 3 peers`. Unknown figures are left out.
+fn status(job: &Job) -> String {
+    let Totals { peers_done, peers, .. } = job.totals();
+    let total = job.figure("bytes_total").map(|total| format!(" of {}", amount(total))).unwrap_or_default();
+    let parts = [
+        job.figure("bytes_done").map(|done| format!("{}{total}", amount(done))),
+        job.figure("bytes_per_second").map(|rate| format!("{}/s", amount(rate))),
+        job.figure("seconds_left").map(|left| format!("{} left", format_duration(Duration::from_secs(left)))),
+        (peers > 0).then(|| format!("{peers_done} of {peers} peers")),
+        Some(job.note().to_owned()).filter(|note| !note.is_empty()),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+}
+
 fn bar(image: &str) -> ProgressBar {
-    let style =
-        ProgressStyle::with_template("{prefix} [{bar:24}] {decimal_bytes}/{decimal_total_bytes} {wide_msg}");
-    let bar = ProgressBar::new(0).with_prefix(image.to_owned());
+    let style = ProgressStyle::with_template("{prefix} [{bar:24}] {wide_msg}");
+    let bar = ProgressBar::new(1).with_prefix(image.to_owned());
     // The template is a constant; a bar without it is still a bar.
     style.map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style.progress_chars("=> ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::job::Label;
+    use super::*;
+
+    #[test]
+    fn status_has_only_the_figures_that_the_manager_knows() {
+        let placements = json!([{ "peer": "a", "state": "fetching" }]);
+        let all = json!({
+            "placements": placements, "bytes_done": 50, "bytes_total": 420, "bytes_per_second": 4, "seconds_left": 93,
+        });
+        for (progress, note, expected) in [
+            (all, "", "50 B of 420 B, 4 B/s, 1m 33s left, 0 of 1 peers"),
+            (
+                json!({ "placements": placements, "bytes_done": 50, "bytes_total": null }),
+                "",
+                "50 B, 0 of 1 peers",
+            ),
+            (json!({ "placements": placements }), "", "0 of 1 peers"),
+            (json!({}), "waiting for the registry to answer", "waiting for the registry to answer"),
+        ] {
+            let answer = json!({ "id": 1, "note": note, "progress": progress });
+            assert_eq!(status(&Job::new(Label::default(), &answer).unwrap()), expected);
+        }
+    }
 }

@@ -34,12 +34,9 @@ pub enum State {
     Overdue,
 }
 
-/// The sums of a job's placements.
+/// The numbers of a job's peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
-    pub bytes_done: u64,
-    /// A layer whose index is not known yet counts with its size in the registry.
-    pub bytes_total: u64,
     pub peers_done: usize,
     pub peers: usize,
     /// Names of the peers in the job's scope on which it never began.
@@ -106,25 +103,24 @@ impl Job {
         usize::try_from(row["layer"].as_u64()?).ok()
     }
 
-    /// The layer or file of a placement.
-    pub fn task_of(&self, placement: &Value) -> &Value {
-        let number = placement["layer"].as_u64().and_then(|number| usize::try_from(number).ok());
-        &self.answer["progress"]["layers"][number.unwrap_or(usize::MAX)]
+    /// A figure of the job's progress, such as `bytes_done`. None if it is unknown.
+    pub fn figure(&self, name: &str) -> Option<u64> {
+        self.answer["progress"][name].as_u64()
     }
 
     pub fn totals(&self) -> Totals {
-        let (mut totals, mut peers) = (Totals::default(), BTreeMap::new());
+        let mut peers = BTreeMap::new();
         for row in self.placements() {
-            let done = row["bytes_done"].as_u64().unwrap_or(0);
-            let total = row["bytes_total"].as_u64().filter(|total| *total > 0);
-            totals.bytes_done += done;
-            totals.bytes_total += total.or(self.task_of(row)["size"].as_u64()).unwrap_or(0).max(done);
             let peer = (row["scheduler_cluster_id"].as_i64(), text(&row["peer"]));
             *peers.entry(peer).or_insert(true) &= row["state"] == "done";
         }
-        (totals.peers, totals.peers_done) = (peers.len(), peers.values().filter(|done| **done).count());
+        let peers_done = peers.values().filter(|done| **done).count();
         let missed = items(&self.answer["progress"]["missed"]).iter();
-        Totals { missed: missed.map(|row| text(&row["peer"]).to_owned()).collect(), ..totals }
+        Totals {
+            peers_done,
+            peers: peers.len(),
+            missed: missed.map(|row| text(&row["peer"]).to_owned()).collect(),
+        }
     }
 }
 
@@ -165,8 +161,7 @@ mod tests {
         let progress = json!({ "layers": [{ "size": 8 }, { "size": 7 }], "placements": placements });
         let job = Job::new(Label::default(), &json!({ "id": 1, "state": "PENDING", "progress": progress }))
             .unwrap();
-        let expected =
-            Totals { bytes_done: 28, bytes_total: 32, peers_done: 1, peers: 2, missed: Vec::new() };
+        let expected = Totals { peers_done: 1, peers: 2, missed: Vec::new() };
         assert_eq!((job.state(), job.totals()), (State::Running, expected));
     }
 }

@@ -16,11 +16,14 @@ use super::job::{Job, State, items, text};
 /// `cold` counts the parts of the manifests that need a job and have none, and `skipped` the others without one.
 pub fn print(jobs: &[Job], cold: usize, skipped: usize, args: &Args) -> Result<ExitCode> {
     let form = args.output;
-    let mut table = format!("{:<8} {:>7} {:>10}  IMAGE\n", "STATE", "PEERS", "BYTES");
+    let mut table = format!("{:<8} {:>7} {:>10} {:>8}  IMAGE\n", "STATE", "PEERS", "BYTES", "TIME");
     for job in jobs {
-        let (totals, state) = (job.totals(), job.state().word());
+        let totals = job.totals();
+        let state = if job.answer["outcome"] == "stopped" { "stopped" } else { job.state().word() };
+        let time = job.answer["duration_ms"].as_f64().map(|millis| format!("{:.1}s", millis / 1000.0));
+        let [bytes, time] = [job.figure("bytes_done").map(amount), time].map(|it| it.unwrap_or("-".into()));
         let peers = format!("{}/{}", totals.peers_done, totals.peers + totals.missed.len());
-        table += &format!("{state:<8} {peers:>7} {:>10}  {}\n", amount(totals.bytes_done), job.label.name);
+        table += &format!("{state:<8} {peers:>7} {bytes:>10} {time:>8}  {}\n", job.label.name);
     }
     form.print(&jobs.iter().map(value).collect(), &table)?;
     for job in jobs {
@@ -54,10 +57,12 @@ fn value(job: &Job) -> Value {
         "id": job.id,
         "image": job.label.name,
         "state": job.state().word(),
+        "outcome": job.answer["outcome"],
         "peers": totals.peers,
         "peers_done": totals.peers_done,
         "missed": totals.missed,
-        "bytes_done": totals.bytes_done,
+        "bytes_done": job.figure("bytes_done"),
+        "duration_ms": job.answer["duration_ms"],
         "note": job.note(),
         "selector": job.label.selector,
         "workloads": job.label.workloads,
@@ -79,7 +84,7 @@ fn note(job: &Job) -> Option<String> {
             "{note}; check the selectors and tolerations of {}, or pass --allow-no-nodes if its pool is scaled to zero",
             job.label.workloads.join(", ")
         ),
-        State::Failed if job.can_retry() => {
+        state if (state == State::Failed || job.answer["outcome"] == "partial") && job.can_retry() => {
             format!("{note}; `d7y preheat --retry {id}` tries the rest again")
         }
         State::Failed | State::Done => note.to_owned(),
@@ -127,7 +132,7 @@ fn last_line(jobs: &[Job], cold: usize) -> String {
     let sentences = [
         (!others.is_empty()).then(|| format!("{failure}: {}.", others.join("; "))),
         (!done.is_empty()).then(|| format!("{success}: {}.", Vec::from_iter(places).join("; "))),
-        if is_removal { Some(freed(jobs)) } else { retention(&done) },
+        if is_removal { freed(jobs) } else { retention(&done) },
     ];
     Vec::from_iter(sentences.into_iter().flatten()).join(" ")
 }
@@ -177,8 +182,9 @@ fn retention(done: &[&Job]) -> Option<String> {
     Some(format!("Kept for {}{old}.", humantime::format_duration(Duration::from_secs(seconds))))
 }
 
-fn freed(jobs: &[Job]) -> String {
-    format!("Freed {}.", amount(jobs.iter().map(|job| job.totals().bytes_done).sum()))
+fn freed(jobs: &[Job]) -> Option<String> {
+    let bytes = jobs.iter().filter_map(|job| job.figure("bytes_done")).reduce(u64::saturating_add)?;
+    Some(format!("Freed {}.", amount(bytes)))
 }
 
 /// A finished placement has an error if its pin is missing, or if a removal has left it in place.
