@@ -49,7 +49,7 @@ impl placement_server::Placement for Placements {
     ) -> Result<Response<EndPreheatResponse>, Status> {
         only(Component::Manager, &request)?;
         let EndPreheatRequest { job, finish_seconds, succeeded } = request.into_inner();
-        self.hub.end_preheat(&EndPreheat { job, finish_seconds, succeeded });
+        self.hub.end_preheat(EndPreheat { job, finish_seconds, succeeded, stopped_tasks: Vec::new() });
         Ok(Response::new(EndPreheatResponse {}))
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_proto::scheduler as wire;
-use d7y_types::{PeerId, Sha256Digest};
+use d7y_types::{FileRef, PeerId, Sha256Digest};
 
 use crate::grant::Grant;
 
@@ -242,6 +242,15 @@ impl Preheats {
             changed: changed.collect(),
             ..wire::PreheatReport::default()
         }
+    }
+
+    /// The ids of a job's layers, of their blobs and of its files.
+    pub fn task_ids(&self, job: &str) -> Vec<Vec<u8>> {
+        let Some(Job { order, .. }) = self.jobs.get(job) else { return Vec::new() };
+        let layers = order.layers.iter().filter_map(|it| d7y_proto::layer_from_wire(it.clone()).ok());
+        let files = order.files.iter().filter_map(|it| d7y_proto::file_from_wire(it.clone()).ok());
+        let layers = layers.flat_map(|layer| [layer.task(), FileRef::of_blob(&layer).task()]);
+        layers.chain(files.map(|file| file.task())).map(|task| task.0.to_vec()).collect()
     }
 
     /// Forgets a job; returns who was at it.

@@ -33,7 +33,7 @@ pub use disk::copies::StoredCopies;
 pub use disk::disk_waits::{DiskBacklog, DiskWaits};
 pub use disk::writeback::{DirtyPages, FlushStep};
 pub use jobs::completion::Completion;
-pub use jobs::preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};
+pub use jobs::preheat::{Attempts, Lack, Login, Standstill, TaskProgress, is_preheat_over};
 pub use origin::fallback::{Await, Delivery, Detour, Detours, Fallback, PeerFailure, Stall, WholeFile};
 pub use origin::handover::{Intake, Offer};
 pub use origin::kind::{Kind, ReadTerms};

@@ -120,12 +120,14 @@ impl Observed {
 
     fn of_store(&self) -> Report {
         let all = self.services.engine.cache.outlook();
-        let tasks =
+        let tasks: Vec<_> =
             all.iter().take(Report::MAX_TASKS).map(|(task, tenure)| self.task(task, *tenure)).collect();
         let doctor = File::open(&self.doctor_file)
             .and_then(|file| std::io::read_to_string(file.take(MAX_DOCTOR_BYTES)))
             .unwrap_or_default();
-        Report { tasks, task_count: all.len() as u64, doctor, ..Report::default() }
+        let listed: u64 = tasks.iter().map(Task::kept_bytes).sum();
+        let other_bytes = Some(self.services.engine.cache.usage().kept_bytes.saturating_sub(listed));
+        Report { tasks, task_count: all.len() as u64, doctor, other_bytes, ..Report::default() }
     }
 
     fn task(&self, task: &Layer, tenure: Tenure) -> Task {
@@ -167,6 +169,7 @@ impl Observed {
             idle_seconds: task.summary().idle.unwrap_or_default().as_secs(),
             room_bytes,
             pinned_until,
+            kept_bytes: Some(task.kept_bytes()),
         }
     }
 }

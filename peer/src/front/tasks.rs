@@ -137,7 +137,7 @@ fn describe(services: &Services, task: &Summary) -> Task {
         kept_bytes: task.kept_bytes,
         pieces: task.pieces,
         pieces_present: task.pieces_present,
-        pinned: task.is_retained,
+        pinned: task.is_retained || services.engine.cache.is_pinned_by_preheat(task.task),
         idle_seconds: task.idle.map(|idle| idle.as_secs()),
         ..describe_content(services, task.task, &task.reference)
     }

@@ -39,8 +39,10 @@ pub(super) struct TaskDownload<'a> {
 
 /// A change in the state of a download.
 pub(super) enum DownloadEvent<'a> {
-    /// The bytes that are here, and all bytes. The second is 0 until the index is here.
-    Bytes(u64, u64),
+    /// The bytes that have reached this peer and its parent before the index.
+    Opening { here: u64, at_parent: u64 },
+    /// The bytes of the pieces that are here, and of all pieces.
+    Pieces(u64, u64),
     /// An attempt has failed for this reason, and another will follow.
     Retry(&'a str),
 }
@@ -104,7 +106,7 @@ impl TaskDownload<'_> {
             true => engine.opener.build_from_blob(content),
             false => engine.opener.expect_blob(content),
         }
-        let ready = match engine.opener.open(content, Asker::Local).await? {
+        let ready = match engine.opener.open(content, Asker::Preheat).await? {
             Open::Ready(ready) => ready,
             Open::Following(progress) => self.follow(progress).await?,
         };
@@ -141,7 +143,7 @@ impl TaskDownload<'_> {
                 Some(Outcome::Failed(failure)) => return Err(failure.into()),
                 None => {}
             }
-            (self.report)(DownloadEvent::Bytes(now.staged_bytes(), 0));
+            (self.report)(DownloadEvent::Opening { here: now.done_bytes(), at_parent: now.parent_bytes });
             if progress.changed().await.is_err() {
                 return Err(Missing::yet("the peer is stopping"));
             }
@@ -166,7 +168,7 @@ impl TaskDownload<'_> {
         let mut stands = Standstill::new(0, asked);
         loop {
             let (done, total) = holdings.bytes(layer).map_err(|error| Missing::yet(chain(&error)))?;
-            (self.report)(DownloadEvent::Bytes(done, total));
+            (self.report)(DownloadEvent::Pieces(done, total));
             // What is being fetched is in use: others are evicted first.
             if !holdings.store.layer(task).is_some_and(|held| Arc::ptr_eq(&held, layer)) {
                 return Err(Missing::yet("the layer was evicted from this peer's store"));

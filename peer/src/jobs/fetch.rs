@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use d7y_peer_core::TaskProgress;
 use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_proto::scheduler::{LayerProgress, PreheatState};
 use d7y_store::{Hold, PinError, Shortage, Store};
@@ -102,17 +103,21 @@ impl<'a> Fetch<'a> {
     async fn download(&self, number: u32) -> Result<(), String> {
         let Self { services, holdings, job, hold, .. } = *self;
         let tasks = self.tasks_of(number);
-        let bytes = &Mutex::new(vec![(0, 0); tasks.len()]);
+        let bytes = &Mutex::new(Vec::from_iter(tasks.iter().map(|task| TaskProgress::new(task.bytes()))));
         let downloads = tasks.iter().enumerate().map(|(place, content)| async move {
             let report = |event: DownloadEvent<'_>| {
                 let (mut bytes, mut now) = (bytes.lock(), progress(number, PreheatState::Fetching));
                 match event {
-                    DownloadEvent::Bytes(done, total) => bytes[place] = (done, total),
+                    DownloadEvent::Opening { here, at_parent } => bytes[place].note_opening(here, at_parent),
+                    DownloadEvent::Pieces(here, all) => bytes[place].note_pieces(here, all),
                     DownloadEvent::Retry(why) => now.error = why.to_owned(),
                 }
-                now.bytes_done = bytes.iter().map(|(done, _)| done).sum();
-                if bytes.iter().all(|(_, total)| *total > 0) {
-                    now.bytes_total = bytes.iter().map(|(_, total)| total).sum();
+                now.bytes_done = bytes.iter().map(|task| task.bytes().0).sum();
+                now.bytes_total = bytes.iter().map(|task| task.bytes().1).sum();
+                // An earlier round may have come further.
+                let before = job.reported(number);
+                if before.bytes_total == now.bytes_total {
+                    now.bytes_done = now.bytes_done.max(before.bytes_done);
                 }
                 job.report(now);
             };

@@ -12,12 +12,14 @@ use d7y_origin::PullToken;
 use d7y_origin::image::ImageName;
 use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
+use d7y_proto::digest_from_wire;
 use d7y_proto::manager::DocumentsRequest;
 use d7y_proto::manager::documents_client::DocumentsClient;
 use d7y_proto::scheduler::{
-    Answer, Check, PeerMessage, Preheat, PullGrant, Query, Removal, peer_message, query,
+    Answer, Check, EndPreheat, PeerMessage, Preheat, PullGrant, Query, Removal, peer_message, query,
 };
 use d7y_store::{Hold, Store};
+use d7y_types::Content;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -65,7 +67,7 @@ impl Preheater {
             match tokio::time::timeout(ENDED_EVERY, orders.recv()).await {
                 Ok(Some(Order::Grant(grant))) => self.take(grant),
                 Ok(Some(Order::Preheat(order))) => self.begin(order),
-                Ok(Some(Order::End(end))) => self.job(&end.job).iter().for_each(|job| job.end(end.clone())),
+                Ok(Some(Order::End(end))) => self.end(end),
                 Ok(Some(Order::Query(query, session))) => self.ask(query, session),
                 Ok(Some(Order::Anew(jobs))) => {
                     jobs.iter().filter_map(|name| self.job(name)).for_each(|job| job.orphan());
@@ -130,6 +132,27 @@ impl Preheater {
             this.carry_out(&job, hold).await;
             this.jobs.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
             drop(running);
+        });
+    }
+
+    /// Ends a job, and stops its downloads when its time to finish is over. A seed does that for the jobs of other peers too.
+    fn end(&self, end: EndPreheat) {
+        let (job, cache) = (self.job(&end.job), self.services.engine.cache.clone());
+        let mut tasks: Vec<_> = end.stopped_tasks.iter().filter_map(|id| digest_from_wire(id).ok()).collect();
+        if let Some(job) = &job {
+            if end.finish_seconds > 0 && !job.has_finished() {
+                tasks.extend(job.plan.tasks().map(Content::task));
+            }
+            job.end(end);
+        }
+        if tasks.is_empty() {
+            return;
+        }
+        self.services.tasks.background("stop downloads", async move {
+            if let Some(job) = job {
+                job.gone().await;
+            }
+            cache.stop_downloads(&tasks).await;
         });
     }
 

@@ -64,10 +64,16 @@ impl Hub {
         }
     }
 
-    pub fn end_preheat(&self, end: &wire::EndPreheat) {
+    pub fn end_preheat(&self, mut end: wire::EndPreheat) {
         let mut state = self.state.lock();
-        let peers = state.preheats.end(&end.job);
-        state.tell_end(end, &peers);
+        if end.finish_seconds == 0 && !end.succeeded {
+            end.stopped_tasks = state.preheats.task_ids(&end.job);
+        }
+        let mut peers = state.preheats.end(&end.job);
+        if !end.stopped_tasks.is_empty() {
+            peers = state.with_seeds(peers).into_iter().collect();
+        }
+        state.tell_end(&end, &peers);
     }
 
     /// Sends the query to all `peers` at once, and returns an answer for each.
@@ -116,11 +122,14 @@ impl State {
         }
     }
 
-    /// Seeds get every grant, because they read the origin for the job's peers.
-    fn tell_grant(&self, grant: &Arc<Grant>, peers: Vec<PeerId>) {
+    /// A job's peers and all seeds, which read the origin for those peers.
+    fn with_seeds(&self, peers: Vec<PeerId>) -> BTreeSet<PeerId> {
         let seeds = self.core.peers().filter(|peer| peer.role == Role::Seed).map(|peer| peer.id.clone());
-        let told: BTreeSet<PeerId> = seeds.chain(peers).collect();
-        for session in told.iter().filter_map(|peer| self.sessions.get(peer)) {
+        seeds.chain(peers).collect()
+    }
+
+    fn tell_grant(&self, grant: &Arc<Grant>, peers: Vec<PeerId>) {
+        for session in self.with_seeds(peers).iter().filter_map(|peer| self.sessions.get(peer)) {
             session.outbox.push(Outgoing::Grant(grant.clone()));
         }
     }

@@ -4,6 +4,7 @@ mod blobs;
 mod checks;
 mod grants;
 mod room;
+mod transfers;
 
 use std::net::Ipv4Addr;
 

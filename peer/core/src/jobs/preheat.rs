@@ -1,4 +1,4 @@
-//! The patience of a preheat with a task that does not come.
+//! The retries and the progress of a preheat's tasks.
 
 use std::time::Duration;
 
@@ -76,6 +76,43 @@ impl Standstill {
     }
 }
 
+/// The progress of one task of a preheat. The fraction never falls, although attempts fail and the unit changes with the index.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TaskProgress {
+    done: u64,
+    /// 0 while it is not known.
+    total: u64,
+    /// The part of `done` that stands for a parent's download.
+    waited: u64,
+}
+
+impl TaskProgress {
+    pub fn new(size: Option<u64>) -> Self {
+        Self { total: size.unwrap_or(0), ..Self::default() }
+    }
+
+    /// Takes the bytes that have reached this peer and its parent before the index. The parent's count half, because they must still come here.
+    pub fn note_opening(&mut self, here: u64, at_parent: u64) {
+        self.waited = self.waited.max(at_parent / 2);
+        self.done = self.done.max(self.waited).max(here);
+    }
+
+    /// Takes the present and the total bytes of the index's pieces.
+    pub fn note_pieces(&mut self, here: u64, all: u64) {
+        if self.total == 0 {
+            self.total = all;
+        }
+        let rest = self.total.saturating_sub(self.waited);
+        let part = (u128::from(rest) * u128::from(here)).checked_div(all.into());
+        self.done = self.done.max(self.waited + part.map_or(rest, |part| part as u64));
+    }
+
+    /// The bytes that count as done, and all bytes or 0.
+    pub fn bytes(&self) -> (u64, u64) {
+        (if self.total == 0 { self.done } else { self.done.min(self.total) }, self.total)
+    }
+}
+
 /// True when a preheat has ended while there was no session: the scheduler repeats its orders in each session, and says nothing of those
 /// that are over.
 pub fn is_preheat_over(ordered: Moment, session: Moment, now: Moment) -> bool {
@@ -113,6 +150,29 @@ mod tests {
         let seconds = [(0, 1000), (1, 2000), (3, 4000), (20, 5000), (100_000, 5000)];
         play(Login::Own, &seconds.map(|(second, pause)| (second, Lack::Passing, Some(pause))));
         play(Login::Renewed, &[(0, Lack::Lasting, None)]);
+    }
+
+    #[test]
+    fn progress_never_falls() {
+        // Bytes here and at the parent, then present and total bytes of the pieces, and the result of each step.
+        for (size, opening, pieces, expected) in [
+            (Some(100), [(40, 0), (10, 0)], [(0, 300), (300, 300)], [40, 40, 40, 100]),
+            (Some(100), [(0, 40), (0, 100)], [(150, 300), (0, 300)], [20, 50, 75, 75]),
+            (Some(100), [(0, 0), (0, 900)], [(0, 300), (300, 300)], [0, 100, 100, 100]),
+            (Some(100), [(0, 0), (0, 0)], [(0, 0), (0, 0)], [0, 0, 100, 100]),
+            (None, [(30, 0), (60, 0)], [(60, 100), (100, 100)], [30, 60, 60, 100]),
+        ] {
+            let (mut progress, mut done) = (TaskProgress::new(size), Vec::new());
+            for (here, at_parent) in opening {
+                progress.note_opening(here, at_parent);
+                done.push(progress.bytes().0);
+            }
+            for (here, all) in pieces {
+                progress.note_pieces(here, all);
+                done.push(progress.bytes().0);
+            }
+            assert_eq!((done, progress.bytes().1), (expected.to_vec(), 100));
+        }
     }
 
     #[test]

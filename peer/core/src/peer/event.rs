@@ -104,6 +104,8 @@ pub enum TaskEvent {
     Renewed,
     /// A preheat has waited for all of it since then; said again and again.
     Awaited(Moment),
+    /// Its preheat was stopped, and no image, volume or other preheat of this peer needs it.
+    Stopped,
     /// A piece has come from a parent, or without one from the origin.
     Arrived { piece: u32, from: Option<ParentId>, arrival: Arrival },
     /// Another peer wants these pieces, and takes this one for their supplier.

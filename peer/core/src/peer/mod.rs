@@ -232,6 +232,7 @@ impl Core {
             TaskEvent::Engaged => self.seek(id),
             TaskEvent::Wanted(lane, pieces) => self.want(id, lane, pieces),
             TaskEvent::Owed => self.owed(id),
+            TaskEvent::Stopped => self.stop(id),
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
             TaskEvent::Download { reader, lane, pieces } => self.download(id, reader, lane, pieces),
             TaskEvent::InOrder => self.expect_download(id),

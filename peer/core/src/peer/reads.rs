@@ -45,6 +45,15 @@ impl Core {
         self.forget_unless_needed(id);
     }
 
+    /// Ends the download of a task's missing pieces, unless it is owed, read, or being read from its origin again. The next request resumes it.
+    pub(super) fn stop(&mut self, id: TaskId) {
+        let is_owed = self.tasks.get(&id).is_some_and(|task| task.owed.is_some());
+        let is_read = self.readers.pieces(id).next().is_some();
+        if !(is_owed || is_read || self.runs.contains_key(&id)) {
+            self.let_go(id);
+        }
+    }
+
     pub(super) fn absent(&mut self, id: TaskId, pieces: &[u32]) {
         for piece in pieces {
             if self.planner.is_present(id, *piece) {

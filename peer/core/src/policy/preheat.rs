@@ -9,6 +9,11 @@ pub(crate) const ORDERED_AGAIN: Duration = Duration::from_secs(120);
 pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(20);
 /// The manager's clock may be this far ahead. A pin without a keep time that ends within it is a request to end the pin.
 pub const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
+/// The time in which a preheat's stop reaches all its peers. Within it, a download of the preheat ends as soon as no client waits for it.
+/// Later it gets the usual time for a client that retries.
+pub const STOP_SPREADS: Duration = Duration::from_secs(3);
+/// The interval between checks for waiting clients in that time. Each peer that passes the download on adds one to the stop's delay.
+pub const STOP_CHECK_EVERY: Duration = Duration::from_millis(50);
 /// The rounds of a preheat, each of which fetches again what was evicted meanwhile, before the store is reported as too small.
 pub const PREHEAT_ROUNDS: usize = 3;
 /// The time that a snapshotter may take to hear that room is wanted, and to unmount what no container uses.

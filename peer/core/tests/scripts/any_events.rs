@@ -158,6 +158,7 @@ impl Run {
                     _ => TaskEvent::Read { reader, lane, pieces },
                 }
             }
+            22 if self.below(4) == 0 => TaskEvent::Stopped,
             22 => TaskEvent::Renewed,
             23 => TaskEvent::Awaited(Moment::START),
             24..=27 => {

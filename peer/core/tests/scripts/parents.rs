@@ -99,6 +99,25 @@ fn a_parent_that_drips_keeps_no_reader_waiting() {
 }
 
 #[test]
+fn a_stopped_preheat_ends_its_download_unless_something_else_needs_it() {
+    for (need, outcome) in [
+        ("", "by 100 ms lets go\n200 ms seed-0 has 5 to 12\nuntil 60000 ms never gets"),
+        ("0 ms me reads 9", "until 150 ms never lets go\n200 ms seed-0 has 5 to 12\nby 300 ms serves 9"),
+        ("0 ms me has an image", "until 150 ms never lets go"),
+    ] {
+        play(&format!(
+            "node
+            0 ms scheduler names seed-0
+            0 ms seed-0 has 0 to 4
+            0 ms me preheats
+            {need}
+            100 ms me stops preheating
+            {outcome}"
+        ));
+    }
+}
+
+#[test]
 fn a_whole_task_is_let_go_at_once_and_its_parents_are_forgotten() {
     play(
         "node

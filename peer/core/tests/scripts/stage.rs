@@ -205,6 +205,10 @@ impl Stage {
                 self.tell(TaskEvent::Renewed);
                 self.act(&["wants", "all"]);
             }
+            ["stops", "preheating"] => {
+                self.awaited = None;
+                self.tell(TaskEvent::Stopped);
+            }
             ["wants", "all"] => self.tell(TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect())),
             ["has", "another", "image"] => self.tell(TaskEvent::Renewed),
             ["has", "an", "image"] => {

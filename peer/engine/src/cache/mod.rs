@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
+use d7y_peer_core::TaskEvent;
+use d7y_peer_core::policy::STOP_SPREADS;
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{DiskState, Hold, InUse, Layer, Page, Removed, Room, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
@@ -147,6 +149,23 @@ impl Cache {
             self.cluster.announce(task, State::None);
         }
         Ok(removed)
+    }
+
+    /// Ends the downloads of a stopped preheat's tasks that nothing else needs. Stored pieces stay as ordinary cache.
+    pub async fn stop_downloads(&self, tasks: &[TaskId]) {
+        let unneeded = || tasks.iter().copied().filter(|task| !self.store.budget().is_needed(*task));
+        unneeded().for_each(|task| self.opener.stop(task));
+        // Until the stop has spread, an index may still arrive, and another peer's last request may resume a download.
+        for pause in [Duration::ZERO, STOP_SPREADS] {
+            tokio::time::sleep(pause).await;
+            for task in unneeded().collect::<Vec<_>>() {
+                self.downloader.fetcher().tell(task, TaskEvent::Stopped).await;
+            }
+        }
+    }
+
+    pub fn is_pinned_by_preheat(&self, task: TaskId) -> bool {
+        self.store.budget().is_pinned_by_preheat(task)
     }
 
     /// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.

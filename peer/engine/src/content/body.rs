@@ -234,7 +234,8 @@ impl OriginReads {
                 (None, _) | (_, Stream::Local(_)) => {}
                 // What comes through peers is counted and paid for where it is received.
                 (Some(part), Stream::Peers(_)) => {
-                    self.metrics.tally.received(task, Source::node, part.len() as u64)
+                    meter.received_from_peers(part.len() as u64);
+                    self.metrics.tally.received(task, Source::node, part.len() as u64);
                 }
                 (Some(part), Stream::Supplied(_)) => meter.received(part.len() as u64),
                 (Some(part), _) => {

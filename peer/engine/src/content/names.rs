@@ -13,6 +13,8 @@ const MAX_NAMES: usize = 4;
 pub enum Asker {
     /// This node's own snapshotter.
     Local,
+    /// A preheat of this peer: wanted until the preheat is stopped.
+    Preheat,
     /// A person's command on this node: wanted for as long as it waits.
     Command,
     /// Another peer; only seeds read origins for others.

@@ -12,6 +12,8 @@ use tokio_util::task::TaskTracker;
 #[derive(Debug, Default)]
 pub struct Meter {
     bytes: AtomicU64,
+    /// The bytes of a blob that has come through peers instead.
+    peer_bytes: AtomicU64,
     is_waiting: AtomicBool,
     bad_replies: Notify,
     had_bad_reply: AtomicBool,
@@ -51,6 +53,15 @@ impl Meter {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub fn received_from_peers(&self, bytes: u64) {
+        self.peer_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes of the content that the current read has got, from any source.
+    pub fn position(&self) -> u64 {
+        self.bytes().max(self.peer_bytes.load(Ordering::Relaxed))
+    }
+
     pub fn bad_reply(&self) {
         self.had_bad_reply.store(true, Ordering::Relaxed);
         self.bad_replies.notify_one();
@@ -68,6 +79,7 @@ impl Meter {
     /// A read begins: nothing of an earlier one counts, which may have been dropped at any point.
     pub fn reset(&self) {
         self.bytes.store(0, Ordering::Relaxed);
+        self.peer_bytes.store(0, Ordering::Relaxed);
         self.is_waiting.store(false, Ordering::Relaxed);
         self.lacks_ranges.store(false, Ordering::Relaxed);
     }

@@ -27,6 +27,15 @@ impl Budget {
         (self.running_preheats(task) > 0 || self.is_kept_or_pinned(task)) && !self.is_below_floor()
     }
 
+    /// True for a task that a running preheat, an image, a mount or a volume needs.
+    pub fn is_needed(&self, task: TaskId) -> bool {
+        self.running_preheats(task) > 0 || self.contents.holds.rank(task) >= Rank::Image
+    }
+
+    pub fn is_pinned_by_preheat(&self, task: TaskId) -> bool {
+        self.contents.holds.on(task).any(|claim| matches!(claim.owner, Owner::Pin(_)))
+    }
+
     /// True when a preheat has lacked room since the last call, and no other download has. That is no fault of the store.
     pub fn only_preheats_lacked_room(&self) -> bool {
         let [preheat, other] =

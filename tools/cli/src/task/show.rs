@@ -187,7 +187,7 @@ fn details(task: &Task) -> [(&'static str, String); 8] {
     let [size, kept, origin, seeds, nodes] =
         [task.bytes, task.kept_bytes, task.origin_bytes, task.seed_bytes, task.node_bytes].map(amount);
     let until = match (task.pinned, task.is_layer) {
-        (true, _) => "it is unpinned or removed",
+        (true, _) => "it is unpinned or removed, or the pin of its preheat ends",
         (false, true) => "its images are removed, or space is needed while it is not mounted",
         (false, false) => "space is needed",
     };
