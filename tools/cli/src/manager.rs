@@ -6,6 +6,7 @@ use std::fmt;
 use std::io::{self, IsTerminal};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -30,6 +31,8 @@ const TOKEN: &str = "D7Y_TOKEN";
 /// The manager's gRPC port, which users mistake for its REST port.
 const GRPC_PORT: &str = ":65003";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Every page of an incomplete list names the cause, which a command prints only once.
+static INCOMPLETE_WARNING: Once = Once::new();
 
 /// Where a manager is, and what is spoken with it: HTTPS, and HTTP on this machine, unless the address begins with another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -278,6 +281,9 @@ impl Api {
                 sent.await.with_context(|| manager.unreachable())?
             }
         };
+        if let Some(cause) = &answer.incomplete {
+            INCOMPLETE_WARNING.call_once(|| eprintln!("d7y: this list may be wrong or incomplete: {cause}"));
+        }
         let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
         let is_page = answer.body.trim_start().starts_with('<');
         match (answer.status, body["message"].as_str(), self) {

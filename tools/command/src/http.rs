@@ -18,6 +18,8 @@ const MAX_ANSWER_BYTES: usize = 8 << 20;
 pub struct Answer {
     pub status: u16,
     pub body: String,
+    /// The header `X-Incomplete`, in which the manager says why a list may be wrong or lack rows.
+    pub incomplete: Option<String>,
 }
 
 pub async fn get(address: SocketAddr, path: &str) -> Result<Answer> {
@@ -38,7 +40,11 @@ pub async fn send_over<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         let stream = connecting.await?;
         let (mut response, mut body) = (request.send(stream, host).await?, Vec::new());
         while body.len() < MAX_ANSWER_BYTES && response.read_part(&mut body).await? {}
-        anyhow::Ok(Answer { status: response.status(), body: String::from_utf8_lossy(&body).into_owned() })
+        anyhow::Ok(Answer {
+            status: response.status(),
+            body: String::from_utf8_lossy(&body).into_owned(),
+            incomplete: response.header("x-incomplete").map(str::to_owned),
+        })
     };
     let patience = if request.method == "GET" { PATIENCE } else { PATIENCE_OF_A_CHANGE };
     timeout(patience, exchange).await.with_context(|| format!("no answer within {patience:?}"))?
