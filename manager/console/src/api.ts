@@ -137,7 +137,8 @@ export const useMayChange = (userId?: number | null) =>
 const PAGES: [RegExp, ...string[]][] = [
   [/^\/clusters\/which/, "read clusters"],
   [/^\/clusters\/./, "read clusters", "read peers"],
-  [/^\/(peers\/one|images)/, "read tasks"],
+  [/^\/peers\/one/, "read tasks"],
+  [/^\/images/, "read tasks", "read jobs"],
   [/^\/($|clusters|peers)/, "read peers"],
   [/^\/hosts/, "read hosts"],
   [/^\/preheats\/new/, "write jobs"],

@@ -82,7 +82,7 @@ export function PeersPage() {
                   ({ vitals }) => vitals?.version && `${bytes(vitals.store_bytes)} / ${bytes(vitals.store_limit_bytes)}`,
                 ],
                 [t("Receiving now"), (row) => row.vitals?.version && rate(received(row.per_second))],
-                [t("Sending now"), (row) => row.vitals?.version && rate(row.per_second.uploaded_bytes), "minor"],
+                [t("Sending now"), (row) => row.vitals?.version && rate(row.per_second?.uploaded_bytes), "minor"],
                 [t("Waiting reads"), (row) => row.vitals?.version && row.vitals.waiting_reads, "minor"],
                 [t("Slowest start"), (row) => <SlowestStart counts={row.vitals?.cold_starts} />, "minor"],
                 [t("From"), (row) => <Shares traffic={row.vitals?.traffic} />, "minor"],
@@ -97,7 +97,15 @@ export function PeersPage() {
 
 export function PeerPage() {
   const [[cluster], [name]] = [useParam("cluster"), useParam("name")];
-  const id = String(Number(cluster) || 0);
+  return /^\d{1,15}$/.test(cluster) && name ? (
+    <OnePeer id={String(Number(cluster))} name={name} />
+  ) : (
+    <Page title={t("Page not found")} />
+  );
+}
+
+/** `id` is that of the peer's cluster. */
+function OnePeer({ id, name }: { id: string; name: string }) {
   const [[unknown], offline] = [useUnknownClusters(id), useOffline({ name, cluster_id: id }).data?.[0]];
   const live = useLive<Inspected>(offline ? null : `live/peers/${id}/${encodeURIComponent(name)}`);
   if (offline)
@@ -132,7 +140,7 @@ export function PeerPage() {
                   ],
                   [
                     t("Sending now"),
-                    rate(peer.per_second.uploaded_bytes),
+                    rate(peer.per_second?.uploaded_bytes),
                     t("{0} since it started", bytes(vitals.traffic?.uploaded_bytes)),
                   ],
                   [t("Cache"), bytes(vitals.store_bytes), t("limit {0}", bytes(vitals.store_limit_bytes))],
@@ -157,7 +165,7 @@ export function PeerPage() {
                     <Starts starts={peer.starts} />
                   </Section>
                 )}
-                <Tasks tasks={peer.tasks} count={peer.task_count ?? peer.tasks.length} />
+                <Tasks tasks={peer.tasks} count={peer.task_count ?? peer.tasks.length} other={peer.other_bytes} />
               </>
             )}
             <Checks peer={{ vitals, problems, ...peer }} />
@@ -190,7 +198,7 @@ function Starts({ starts }: { starts: Start[] | null }) {
   );
 }
 
-function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
+function Tasks({ tasks, count, other }: { tasks: Task[]; count: number; other: number | null }) {
   return (
     <Section
       title={t("Layers and files")}
@@ -201,7 +209,8 @@ function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
         columns={[
           [t("Task"), (row) => <To href={`/images?${query({ name: row.id })}`}>{short(row.id)}</To>],
           [t("Origin"), (row) => <div className="wrap">{row.is_layer ? row.name : t("file from {0}", row.name)}</div>],
-          [t("Size"), (row) => bytes(row.bytes)],
+          [t("Size"), (row) => bytes(row.bytes), "minor"],
+          [t("In the cache"), (row) => (row.kept_bytes === null ? t("Unknown") : bytes(row.kept_bytes))],
           [
             t("Pieces"),
             (row) => <Strip cells={row.strip.map((share) => share / 100)} label={`${row.pieces_present} / ${row.pieces}`} />,
@@ -212,6 +221,9 @@ function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
           ...TENURE,
         ]}
       />
+      {!!other && (
+        <Note>{t("Unfinished downloads, small files and other data take another {0} of the cache.", bytes(other))}</Note>
+      )}
     </Section>
   );
 }
