@@ -22,6 +22,8 @@ const BACKLOG: usize = 8;
 pub(crate) enum Topic {
     Survey,
     Jobs,
+    /// An audit record of a request that has changed nothing, or nothing yet.
+    Audits,
     Everything,
 }
 
@@ -32,6 +34,8 @@ pub(crate) enum Audience {
     Cluster(i64),
     /// The user of this name.
     Actor(String),
+    /// Only callers who may read the audit log. Their reloads are not refused, and so add no record.
+    Auditors,
 }
 
 pub(crate) type Notices = BTreeSet<(Topic, Audience)>;
@@ -45,7 +49,7 @@ pub(crate) struct Glance {
     clusters: Vec<cluster::Model>,
     last_jobs: Vec<job::Model>,
     jobs_under_way: Vec<job::Model>,
-    changes: Vec<(i64, String)>,
+    audits: Vec<(i64, String, String, i32)>,
 }
 
 impl Default for Changes {
@@ -88,21 +92,26 @@ impl Glance {
             clusters: db.clusters().await?,
             last_jobs: db.last_jobs(ROWS).await?,
             jobs_under_way: db.jobs_under_way(ROWS).await?,
-            changes: db.last_changes(ROWS).await?,
+            audits: db.last_audits(ROWS).await?,
         })
     }
 
     pub fn since(&self, before: &Self) -> Notices {
         let clusters = only_in(&self.clusters, &before.clusters);
         let clusters = clusters.chain(only_in(&before.clusters, &self.clusters));
-        let actors = only_in(&self.changes, &before.changes).map(|(_, name)| Audience::Actor(name.clone()));
-        let changed = clusters.map(|row| Audience::Cluster(row.id)).chain(actors);
+        let changed = clusters.map(|row| (Topic::Everything, Audience::Cluster(row.id)));
+        let recorded = only_in(&self.audits, &before.audits).map(|(_, actor, method, status)| {
+            match method != "GET" && (200..300).contains(status) {
+                true => (Topic::Everything, Audience::Actor(actor.clone())),
+                false => (Topic::Audits, Audience::Auditors),
+            }
+        });
         // The progress of a job is not in its row.
         let jobs = self.jobs_under_way.iter().chain(&before.jobs_under_way);
         let jobs = jobs.chain(only_in(&self.last_jobs, &before.last_jobs));
         let busy = jobs.flat_map(|job| serde_json::from_str::<Vec<i64>>(&job.clusters).unwrap_or_default());
         let busy = busy.map(|cluster| (Topic::Jobs, Audience::Cluster(cluster)));
-        changed.map(|audience| (Topic::Everything, audience)).chain(busy).collect()
+        changed.chain(recorded).chain(busy).collect()
     }
 }
 

@@ -13,6 +13,7 @@ const AGAIN_WHEN_FULL_MS = 30_000;
 const TOPICS: Record<string, RegExp | undefined> = {
   survey: /^(live\/|schedulers|seed-peers|peers)/,
   jobs: /^(jobs|schedules|preheat)/,
+  audits: /^audits/,
   everything: /^/,
   lost: /^/,
 };

@@ -28,6 +28,13 @@ impl Database {
         Ok(())
     }
 
+    /// The id, actor, method and status of the newest records.
+    pub async fn last_audits(&self, most: u64) -> Result<Vec<(i64, String, String, i32)>, DbError> {
+        let last = Entity::find().order_by_desc(Column::Id).limit(most).select_only();
+        let last = last.columns([Column::Id, Column::Actor, Column::Method, Column::Status]);
+        Ok(last.into_tuple().all(&self.connection).await?)
+    }
+
     /// The next records behind the one with this id, the oldest first.
     pub async fn audits_after(&self, id: i64, most: u64) -> Result<Vec<Model>, DbError> {
         let later = Entity::find().filter(Column::Id.gt(id)).order_by_asc(Column::Id);

@@ -1,12 +1,16 @@
 //! Who changed what, and who was refused. A record is written before the change, so that there is no change without one.
+//!
+//! The row's `change` holds `before`, `after` and `target`. Names are stored in it, so that a search finds them and a deletion leaves them.
+
+mod names;
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::extract::{Query, State};
+use axum::extract::{Query, Request, State};
 use axum::response::Response;
 use axum::{Extension, Json};
-use d7y_manager_db::entity::audit;
+use d7y_manager_db::entity::{audit, cluster};
 use http::{Method, StatusCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -46,17 +50,25 @@ pub(super) fn deleted(what: impl Serialize) -> (Extension<Change>, StatusCode) {
 
 /// A record that is not written yet.
 #[derive(Clone)]
-pub(super) struct Record(audit::Model);
+pub(super) struct Record {
+    row: audit::Model,
+    /// Becomes the row's `change`.
+    details: Value,
+}
 
 impl Record {
     pub fn of(method: &Method, path: &str, address: IpAddr) -> Self {
         let path = path.chars().take(MAX_PATH_CHARS).collect();
-        Self(audit::Model {
-            method: method.to_string(),
-            path,
-            address: address.to_canonical().to_string(),
-            ..Default::default()
-        })
+        let (method, address) = (method.to_string(), address.to_canonical().to_string());
+        Self { row: audit::Model { method, path, address, ..Default::default() }, details: json!({}) }
+    }
+
+    /// Takes the name of a new record from the request, so that a refusal has it too.
+    pub async fn named_by(mut self, request: &mut Request) -> Self {
+        if self.row.method == "POST" {
+            self.details["target"] = names::of_body(request).await.into();
+        }
+        self
     }
 
     /// Of showing who one is, whatever the request was.
@@ -64,48 +76,69 @@ impl Record {
         Self::of(&Method::POST, "login", address)
     }
 
-    pub fn with(self, Extension(Change(change)): Extension<Change>) -> Self {
-        Self(audit::Model { change: change.to_string(), ..self.0 })
+    pub fn with(self, Extension(Change(details)): Extension<Change>) -> Self {
+        Self { details, ..self }
     }
 
     /// For a change that is known beforehand.
     pub async fn before_it_is_done(mut self, app: &Manager) -> Result<(), ApiError> {
-        self.0.status = StatusCode::OK.as_u16().into();
+        self.row.status = StatusCode::OK.as_u16().into();
         self.write(app).await.map(drop)
     }
 
-    pub fn by(self, actor: &str, credential: impl std::fmt::Display) -> Self {
-        Self(audit::Model { actor: actor.to_owned(), credential: credential.to_string(), ..self.0 })
+    pub fn by(mut self, actor: &str, credential: impl std::fmt::Display) -> Self {
+        (self.row.actor, self.row.credential) = (actor.to_owned(), credential.to_string());
+        self
     }
 
     /// A refusal stands also when it cannot be written down.
     pub async fn refused(mut self, app: &Manager, status: StatusCode) {
-        self.0.status = status.as_u16().into();
+        self.row.status = status.as_u16().into();
         let _ = self.write(app).await;
     }
 
     /// Does the work, unless the record cannot be written; to its end, so that who hangs up hides nothing.
     pub async fn around(
-        self,
+        mut self,
         app: App,
         work: impl Future<Output = Response> + Send + 'static,
     ) -> Result<Response, ApiError> {
         let id = self.write(&app).await?;
-        tokio::spawn(Self::finish(id, app, work)).await.map_err(|panic| internal(&panic))
+        tokio::spawn(self.finish(id, app, work)).await.map_err(|panic| internal(&panic))
     }
 
-    async fn finish(id: i64, app: App, work: impl Future<Output = Response>) -> Response {
-        let mut answer = with_reason(work.await).await;
-        let change =
-            answer.extensions_mut().remove().map(|Change(change)| change.to_string()).unwrap_or_default();
-        if let Err(error) = app.db.finish_audit(id, answer.status().as_u16().into(), change).await {
+    async fn finish(mut self, id: i64, app: App, work: impl Future<Output = Response>) -> Response {
+        let mut answer = work.await;
+        if let Some(Change(mut change)) = answer.extensions_mut().remove() {
+            let mut target = self.details["target"].as_str().map(str::to_owned).or(names::of_change(&change));
+            // A webhook's body has no name, but its job has.
+            if let Some(job) = change["after"]["job_ids"][0].as_i64() {
+                target = names::of_path(&app, &format!("jobs/{job}")).await.unwrap_or_default();
+            }
+            change["target"] = target.into();
+            names::name_clusters(&mut change, &app.db.clusters().await.unwrap_or_default());
+            self.details = change;
+        }
+        let (answer, reason) = reason_of(answer).await;
+        if let Some(reason) = reason {
+            self.details["after"] = json!({ "error": reason });
+        }
+        let (status, details) = (answer.status().as_u16().into(), self.details.to_string());
+        if let Err(error) = app.db.finish_audit(id, status, details).await {
             tracing::warn!(id, "failed to store the outcome of an audit record: {error}");
         }
         answer
     }
 
-    async fn write(self, app: &Manager) -> Result<i64, ApiError> {
-        Ok(app.db.add_audit(audit::Model { created_at: app.clock.wall().0, ..self.0 }, KEEP_AUDITS).await?)
+    async fn write(&mut self, app: &Manager) -> Result<i64, ApiError> {
+        if let Some(name) = names::of_path(app, &self.row.path).await? {
+            self.details["target"] = name.into();
+        }
+        if !self.details["after"].is_null() {
+            names::name_clusters(&mut self.details, &app.db.clusters().await?);
+        }
+        (self.row.created_at, self.row.change) = (app.clock.wall().0, self.details.to_string());
+        Ok(app.db.add_audit(self.row.clone(), KEEP_AUDITS).await?)
     }
 }
 
@@ -117,6 +150,10 @@ pub(super) struct AuditView {
     created_at: String,
     /// The user's name. Empty if the caller was not authenticated.
     actor: String,
+    /// The operation in words, such as `Change a user`.
+    action: String,
+    /// The name of the record that the request was about, or `#` and its id if the name is unknown.
+    target: Option<String>,
     /// `password`, `session 3`, `token 5` or `provider NAME`.
     credential: String,
     address: String,
@@ -124,6 +161,7 @@ pub(super) struct AuditView {
     path: String,
     /// HTTP status of the response. Null if none has been recorded.
     status: Option<i32>,
+    /// The record before the change. Here and in `after`, clusters are given by name, or as `all clusters`.
     before: Value,
     after: Value,
 }
@@ -131,12 +169,15 @@ pub(super) struct AuditView {
 impl Listed for AuditView {
     const FIELDS: &'static [&'static str] =
         &["id", "actor", "credential", "address", "method", "path", "status"];
+    const COLUMNS: &'static [&'static str] =
+        &["id", "actor", "action", "target", "status", "credential", "address", "created_at"];
 }
 
-/// `search` also looks at what was changed.
+/// `search` also looks at the target and at what was changed.
 pub(super) async fn list(State(app): State<App>, listing: Listing<AuditView>) -> Paged<AuditView> {
     let (rows, total) = app.db.audits(listing.selection()).await?;
-    Ok(listing.answer(rows.into_iter().map(view), total))
+    let clusters = app.db.clusters().await?;
+    Ok(listing.answer(rows.into_iter().map(|row| view(row, &clusters)), total))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -152,38 +193,43 @@ pub(super) async fn export(
 ) -> Result<Json<Vec<AuditView>>, ApiError> {
     let now = app.clock.wall();
     let under_way = now.minus(OUTCOME_WITHIN).0..now.plus(OUTCOME_WITHIN).0;
+    let clusters = app.db.clusters().await?;
     let rows = app.db.audits_after(from.after.unwrap_or(0), EXPORTED).await?.into_iter();
-    Ok(Json(
-        rows.take_while(|row| row.status != 0 || !under_way.contains(&row.created_at)).map(view).collect(),
-    ))
+    let ended = rows.take_while(|row| row.status != 0 || !under_way.contains(&row.created_at));
+    Ok(Json(ended.map(|row| view(row, &clusters)).collect()))
 }
 
-/// Records the reason for a refusal as the outcome of the change. The reason for a 422 is left out, because the parser's message
+/// Reads the reason for a refusal from its response. The reason for a 422 is left out, because the parser's message
 /// repeats the value, which may be a password.
-async fn with_reason(answer: Response) -> Response {
+async fn reason_of(answer: Response) -> (Response, Option<String>) {
     if !answer.status().is_client_error() || answer.status() == StatusCode::UNPROCESSABLE_ENTITY {
-        return answer;
+        return (answer, None);
     }
-    let (mut head, body) = answer.into_parts();
+    let (head, body) = answer.into_parts();
     // An error's body is already in memory.
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
-    if let Some(detail) = serde_json::from_slice::<Value>(&body).unwrap_or_default()["detail"].as_str() {
+    let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let reason = problem["detail"].as_str().map(|detail| {
         // A quoted URL may have a login or a signature.
         let is_url = |at: usize, part: &str| at % 2 == 1 && part.contains(['@', '?']);
         let parts =
             detail.split('"').enumerate().map(|(at, part)| if is_url(at, part) { "***" } else { part });
-        let reason: String = parts.collect::<Vec<_>>().join("\"").chars().take(MAX_REASON_CHARS).collect();
-        head.extensions.insert(made(json!({ "error": reason })).0);
-    }
-    Response::from_parts(head, body.into())
+        parts.collect::<Vec<_>>().join("\"").chars().take(MAX_REASON_CHARS).collect()
+    });
+    (Response::from_parts(head, body.into()), reason)
 }
 
-fn view(row: audit::Model) -> AuditView {
-    let change: Value = serde_json::from_str(&row.change).unwrap_or_default();
+/// A record of an earlier release has no stored names. It gets those in its change, and those of today's clusters.
+fn view(row: audit::Model, clusters: &[cluster::Model]) -> AuditView {
+    let mut change: Value = serde_json::from_str(&row.change).unwrap_or_default();
+    names::name_clusters(&mut change, clusters);
+    let (action, in_path) = names::of_request(&row.method, &row.path);
     AuditView {
         id: row.id,
         created_at: time(row.created_at),
         actor: row.actor,
+        action,
+        target: change["target"].as_str().map(str::to_owned).or(names::of_change(&change)).or(in_path),
         credential: row.credential,
         address: row.address,
         method: row.method,

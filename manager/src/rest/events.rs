@@ -18,6 +18,7 @@ use super::access::{Call, Caller};
 use super::error::ApiError;
 use super::openapi::{Answered, Input, Operation, Output};
 use super::serve::{Ending, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS};
+use crate::auth::permission::{Permission, Resource};
 use crate::auth::reach::Reach;
 use crate::changes::{Audience, Notices, Topic};
 use crate::manager::App;
@@ -72,6 +73,7 @@ impl Listener {
             Audience::All => true,
             Audience::Cluster(id) => caller.reach.has(*id),
             Audience::Actor(name) => caller.reach == Reach::Whole || *name == caller.name,
+            Audience::Auditors => caller.rights.have(Permission::Read(Resource::Audits)),
         };
         let topics = notices.iter().filter(|(_, audience)| hears(audience)).map(|(topic, _)| *topic);
         Some((topics.collect(), self))
@@ -82,6 +84,7 @@ fn word(topic: Topic) -> &'static str {
     match topic {
         Topic::Survey => "survey",
         Topic::Jobs => "jobs",
+        Topic::Audits => "audits",
         Topic::Everything => "everything",
     }
 }

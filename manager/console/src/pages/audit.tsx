@@ -1,14 +1,15 @@
 import { Group, Text } from "@mantine/core";
 import { download, everything, usePaged, useParam } from "../api";
 import { date } from "../format";
-import { t } from "../i18n";
+import { language, t } from "../i18n";
 import { Ask, Difference, QUIET } from "../parts/forms";
 import { Dot, Loaded, Page, Rows, Search, Section } from "../parts/layout";
 import type { Audit } from "../types";
+import { ZH_ACTIONS } from "../zh-actions";
 
 export function AuditPage() {
   const [search] = useParam("search");
-  const records = usePaged<Audit[]>("audits", { search }, { refreshInterval: 0 });
+  const records = usePaged<Audit[]>("audits", { search });
   // Records that come meanwhile shift the pages.
   const save = async () => {
     const lines = new Map((await everything<Audit>("audits", { search })).map((row) => [row.id, `${JSON.stringify(row)}\n`]));
@@ -23,7 +24,7 @@ export function AuditPage() {
     <Page title={t("Audit")} about={t("Every requested change and every refused request.")} actions={records.data && exported}>
       <Section>
         <Group>
-          <Search hint={t("User, address, path or value")} />
+          <Search hint={t("Name, address, path or value")} />
         </Group>
         <Loaded of={records}>
           {(rows) => (
@@ -43,19 +44,23 @@ export function AuditPage() {
                     </>
                   ),
                 ],
-                [t("Request"), (row) => `${row.method} ${row.path.replace("/api/v1/", "")}`],
                 [
-                  t("Result"),
-                  ({ status }) => <Dot tone={!status ? "step" : status < 400 ? "node" : "failed"}>{status ?? t("Unknown")}</Dot>,
+                  t("Action"),
+                  (row) => (
+                    <>
+                      {(language !== "en" && ZH_ACTIONS[row.action]) || row.action}
+                      <Text size="xs" c="dimmed" className="wrap narrow">
+                        {row.method} {row.path.replace("/api/v1/", "")}
+                      </Text>
+                    </>
+                  ),
                 ],
+                [t("Target"), (row) => <div className="wrap narrow">{row.target}</div>],
+                [t("Result"), (row) => <Result status={row.status} />],
                 [
                   t("Change"),
-                  (row) => (
-                    <Difference
-                      before={row.before}
-                      after={row.after && { ...row.after, ...(!row.before && { created_at: null, state: null, user_id: null }) }}
-                    />
-                  ),
+                  // A deleted record is shown as it was.
+                  ({ before, after }) => <Difference before={after && readable(before)} after={readable(after ?? before)} />,
                 ],
               ]}
             />
@@ -65,3 +70,15 @@ export function AuditPage() {
     </Page>
   );
 }
+
+function Result({ status }: { status: number | null }) {
+  if (!status) return <Dot tone="step">{t("Unknown")}</Dot>;
+  if (status < 400) return <Dot tone="node">{t("Done")}</Dot>;
+  return <Dot tone="failed">{`${status < 500 ? t("Refused") : t("Failed")} (${status})`}</Dot>;
+}
+
+/** Leaves out the keys that other columns show. */
+const readable = (values: object | null): object | null =>
+  JSON.parse(JSON.stringify(values), (key, value) =>
+    ["created_at", "user_id"].includes(key) ? undefined : value === "all clusters" ? t("All clusters") : value,
+  );
