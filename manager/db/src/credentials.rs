@@ -3,7 +3,7 @@ use sea_orm::{ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, Query
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::credential::{ActiveModel, Column, Entity, Model};
-use crate::vault::{RegistryLogin, Vault};
+use crate::vault::{RegistryLogin, Vault, VaultError};
 
 /// The place of credentials that every job may use.
 pub const ANY_JOB: i64 = 0;
@@ -44,6 +44,12 @@ impl Database {
     /// Whether there was one.
     pub async fn remove_credential(&self, id: i64) -> Result<bool, DbError> {
         Ok(Entity::delete_by_id(id).exec(&self.connection).await?.rows_affected > 0)
+    }
+}
+
+impl Model {
+    pub fn login(&self, vault: &Vault) -> Result<RegistryLogin, VaultError> {
+        vault.open(&self.registry, &self.sealed)
     }
 }
 
