@@ -1,8 +1,11 @@
 //! People whom an OpenID provider or a directory vouches for, and what their groups make of them.
 
+use d7y_manager_db::Mapped;
+use d7y_manager_db::entity::user;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::auth::reach::Reach;
 use crate::identity;
 
 /// Of the name that a provider has for somebody.
@@ -40,11 +43,28 @@ impl Person {
             groups,
         }
     }
+}
 
-    /// The first that fits.
-    pub fn mapping<'a>(&self, mappings: &'a [GroupMapping]) -> Option<&'a GroupMapping> {
-        mappings.iter().find(|mapping| mapping.group == "*" || self.groups.contains(&mapping.group))
-    }
+/// The first mapping that matches one of these groups.
+pub(crate) fn first_match<'a>(mappings: &'a [GroupMapping], groups: &[String]) -> Option<&'a GroupMapping> {
+    mappings.iter().find(|mapping| mapping.group == "*" || groups.contains(&mapping.group))
+}
+
+/// What a user gets when the mappings change from `old` to `new`, by the groups of the last sign-in.
+///
+/// If those groups are not stored, the user stays only while no mapping that could have decided the role has changed.
+pub(crate) fn remapped(user: &user::Model, old: &[GroupMapping], new: &[GroupMapping]) -> Mapped {
+    let groups: Option<Vec<String>> =
+        user.provider_groups.as_deref().and_then(|it| serde_json::from_str(it).ok());
+    let mapping = match groups {
+        Some(groups) => first_match(new, &groups)?,
+        None => {
+            let (role, reach) = (user.role.to_string(), Reach::of(user));
+            let last = old.iter().rposition(|it| it.role == role && it.clusters.as_deref() == reach.ids())?;
+            new.starts_with(&old[..=last]).then_some(&old[last])?
+        }
+    };
+    Some((mapping.role.as_str().into(), mapping.clusters.clone()))
 }
 
 /// True for a host with which one may speak in clear.

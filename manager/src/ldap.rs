@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use d7y_chassis::{Fault, Secret};
+use d7y_manager_db::{Database, DbError};
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, SearchEntry, SearchOptions, ldap_escape};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -13,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use crate::groups::{GroupMapping, Person, is_this_host};
+use crate::groups::{GroupMapping, Person, is_this_host, remapped};
 
 /// The provider of the directory's users.
 pub(crate) const LDAP: &str = "ldap";
@@ -85,6 +86,12 @@ impl LdapConfig {
         ];
         let failed = checks.into_iter().filter(|(_, holds, _)| self.is_set() && !holds);
         failed.map(|(key, _, problem)| Fault::new(key, problem)).collect()
+    }
+
+    /// Applies the configured mappings to the users who have signed in before. Without a directory, all are shut out.
+    pub(crate) async fn remap_users(&self, db: &Database) -> Result<(), DbError> {
+        let mappings: &[GroupMapping] = if self.is_set() { &self.mappings } else { &[] };
+        db.remap_users(LDAP, |user| remapped(user, mappings, mappings)).await
     }
 
     /// The person of this name, if there is exactly one and this is his password.

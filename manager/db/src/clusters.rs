@@ -6,6 +6,7 @@ use sea_orm::{
 
 use crate::database::{Database, DbError, Timestamp, taken, unchanged};
 use crate::entity::cluster::{ActiveModel, Column, Entity, Model};
+use crate::entity::join_token;
 
 /// What the first cluster is called, and who names no cluster belongs to.
 pub const DEFAULT_CLUSTER: &str = "default";
@@ -164,12 +165,20 @@ impl Database {
         Ok(Some((row, said)))
     }
 
-    /// With its members and their peers. False when there was none.
+    /// With its join tokens, its members and their peers. False when there was none.
     ///
     /// # Errors
     /// [`DbError::Changed`] when it is not as it was `seen`.
     pub async fn remove_cluster(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        self.remove::<Entity>(id, seen).await
+        let transaction = self.begin().await?;
+        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
+        unchanged(&row, seen)?;
+        // They would admit hosts to a later cluster of the same name.
+        let tokens = join_token::Entity::delete_many().filter(join_token::Column::Cluster.eq(row.name));
+        tokens.exec(&transaction).await?;
+        Entity::delete_by_id(id).exec(&transaction).await?;
+        transaction.commit().await?;
+        Ok(true)
     }
 
     async fn insert_cluster(&self, row: ActiveModel) -> Result<Model, DbError> {

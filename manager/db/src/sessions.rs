@@ -12,7 +12,7 @@ use crate::entity::user;
 const MAX_SESSIONS: usize = 32;
 
 impl Database {
-    /// None when the user has gone, been disabled or got another password since that was checked.
+    /// None when the user has gone, been disabled, lost its mapping or got another password since that was checked.
     pub async fn add_session(
         &self,
         user: &user::Model,
@@ -22,7 +22,8 @@ impl Database {
     ) -> Result<Option<Model>, DbError> {
         let transaction = self.begin().await?;
         let now = user::Entity::find_by_id(user.id).one(&transaction).await?;
-        if now.is_none_or(|now| now.disabled || now.password_hash != user.password_hash) {
+        let is_out = |now: &user::Model| now.disabled || (now.provider.is_some() && now.vouched_at.is_none());
+        if now.is_none_or(|now| is_out(&now) || now.password_hash != user.password_hash) {
             return Ok(None);
         }
         let others = Entity::find()

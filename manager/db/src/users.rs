@@ -1,4 +1,4 @@
-use sea_orm::sea_query::Expr;
+use sea_orm::sea_query::{Expr, Func};
 use sea_orm::{
     ActiveModelTrait, ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel,
     PaginatorTrait, QueryFilter, QueryOrder, QueryTrait, TryIntoModel,
@@ -58,10 +58,13 @@ impl Database {
     }
 
     /// # Errors
-    /// [`DbError::Taken`] when there is one of this name, [`DbError::NoRole`].
+    /// [`DbError::Taken`] when there is one of this name in any letter case, [`DbError::NoRole`].
     pub async fn add_account(&self, new: NewAccount, now: Timestamp) -> Result<user::Model, DbError> {
         let transaction = self.begin().await?;
         roles::named(&transaction, &new.role.to_string()).await?;
+        if is_taken(&transaction, &new.name).await? {
+            return Err(DbError::Taken);
+        }
         let made =
             user::Entity::insert(new.row(now)).exec_with_returning(&transaction).await.map_err(taken)?;
         transaction.commit().await?;
@@ -119,16 +122,19 @@ impl Database {
         Ok(true)
     }
 
-    /// Ends the user's sessions. Whether there was such a user.
-    pub async fn set_password(&self, id: i64, password_hash: &str) -> Result<bool, DbError> {
-        let update = user::Entity::update_many()
-            .col_expr(user::Column::PasswordHash, Expr::value(password_hash))
-            .filter(user::Column::Id.eq(id));
+    /// Also ends the user's sessions.
+    ///
+    /// # Errors
+    /// [`DbError::Changed`] when the user is not as it was `seen`.
+    pub async fn set_password(&self, seen: &user::Model, password_hash: &str) -> Result<(), DbError> {
         let transaction = self.begin().await?;
-        sessions::end(&transaction, id, None).await?;
-        let changed = update.exec(&transaction).await?.rows_affected == 1;
-        transaction.commit().await?;
-        Ok(changed)
+        let row = user::Entity::find_by_id(seen.id).one(&transaction).await?.ok_or(DbError::Changed)?;
+        unchanged(&row, Some(seen))?;
+        sessions::end(&transaction, seen.id, None).await?;
+        let row =
+            user::ActiveModel { password_hash: Set(password_hash.to_owned()), ..row.into_active_model() };
+        row.update(&transaction).await?;
+        Ok(transaction.commit().await?)
     }
 
     /// Gives this user a password and all rights, whatever it had; made when there is none.
@@ -230,14 +236,8 @@ impl Database {
         if remove.exec(&transaction).await?.rows_affected == 0 {
             return Ok(false);
         }
-        let mut gone = vec![id];
-        while !gone.is_empty() {
-            let made =
-                token::Entity::find().filter(token::Column::MadeWith.is_in(gone)).all(&transaction).await?;
-            gone = made.into_iter().map(|token| token.id).collect();
-            let remove = token::Entity::delete_many().filter(token::Column::Id.is_in(gone.iter().copied()));
-            remove.exec(&transaction).await?;
-        }
+        let made: Vec<_> = made_with(&transaction, id).await?.into_iter().map(|token| token.id).collect();
+        token::Entity::delete_many().filter(token::Column::Id.is_in(made)).exec(&transaction).await?;
         transaction.commit().await?;
         Ok(true)
     }
@@ -255,6 +255,24 @@ impl NewAccount {
             ..Default::default()
         }
     }
+}
+
+pub(crate) async fn made_with(on: &impl ConnectionTrait, id: i64) -> Result<Vec<token::Model>, DbError> {
+    let (mut all, mut parents) = (Vec::new(), vec![id]);
+    while !parents.is_empty() {
+        let made = token::Entity::find().filter(token::Column::MadeWith.is_in(parents));
+        let made = made.order_by_asc(token::Column::Id).all(on).await?;
+        parents = made.iter().map(|token| token.id).collect();
+        all.extend(made);
+    }
+    Ok(all)
+}
+
+/// Names that differ only in letter case count as one.
+pub(crate) async fn is_taken(on: &impl ConnectionTrait, name: &str) -> Result<bool, DbError> {
+    let (stored, given) = (Func::lower(Expr::col(user::Column::Name)), Func::lower(Expr::value(name)));
+    let namesakes = user::Entity::find().filter(sea_orm::sea_query::ExprTrait::eq(stored, given));
+    Ok(namesakes.one(on).await?.is_some())
 }
 
 pub(crate) fn in_json(clusters: Option<Vec<i64>>) -> Option<String> {

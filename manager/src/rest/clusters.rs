@@ -7,14 +7,15 @@ use axum::extract::{Path, Query};
 use d7y_manager_db::entity::cluster;
 use d7y_manager_db::{ClusterChange, Kind};
 use d7y_origin::image::ImageName;
-use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::access::{Call, Caller};
+use super::applications;
 use super::audit::{self, Changed};
 use super::body::Sent;
+use super::dependents::{self, Dependent, DependentKind, Dependents};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
@@ -58,8 +59,9 @@ impl Listed for ClusterView {
     const FIELDS: &'static [&'static str] = &["id", "name", "is_default", "preheats", "schedule", "bio"];
 }
 
-/// A new cluster. Unknown keys, such as those of Dragonfly's clients, are ignored.
+/// A new cluster. The deprecated keys are those that Dragonfly's clients send, and are ignored.
 #[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct NewCluster {
     /// 1 to 64 letters, digits, '.', '_' and '-'.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
@@ -70,6 +72,18 @@ pub(super) struct NewCluster {
     bio: String,
     /// Rules that assign nodes to this cluster, unless they name a cluster themselves.
     scopes: Option<Scopes>,
+    #[serde(rename = "is_default")]
+    #[schemars(extend("deprecated" = true))]
+    _is_default: Option<bool>,
+    #[serde(rename = "scheduler_cluster_config")]
+    #[schemars(extend("deprecated" = true))]
+    _scheduler_cluster_config: Option<BTreeMap<String, Value>>,
+    #[serde(rename = "seed_peer_cluster_config")]
+    #[schemars(extend("deprecated" = true))]
+    _seed_peer_cluster_config: Option<BTreeMap<String, Value>>,
+    #[serde(rename = "peer_cluster_config")]
+    #[schemars(extend("deprecated" = true))]
+    _peer_cluster_config: Option<BTreeMap<String, Value>>,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -130,7 +144,8 @@ pub(super) async fn create(
     caller.needs_all_clusters("create a cluster")?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
-        return Err(ApiError::bad("a cluster's name must have 1 to 64 letters, digits, '.', '_' or '-'"));
+        return Err(ApiError::bad("a cluster's name must have 1 to 64 letters, digits, '.', '_' or '-'")
+            .about("name"));
     }
     let with = ClusterPatch { bio: Some(new.bio), scopes: new.scopes, ..ClusterPatch::default() };
     let cluster =
@@ -167,12 +182,21 @@ pub(super) async fn change(
     Ok((audit::changed(audited(&before), audited(&changed)), Tagged((&changed).into())))
 }
 
+pub(super) async fn dependents(
+    Call { app, caller }: Call,
+    Path(id): Path<i64>,
+) -> Result<Dependents, ApiError> {
+    let row = find(&app, &caller, id).await?;
+    caller.needs_all_clusters("delete a cluster")?;
+    Ok(Json(dependents_of(&app, &row).await?))
+}
+
 /// For good. Its jobs stay until their time is over.
 pub(super) async fn delete(
     Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
-) -> Changed<StatusCode> {
+) -> Changed<Dependents> {
     let before = find(&app, &caller, id).await?;
     caller.needs_all_clusters("delete a cluster")?;
     if before.is_default {
@@ -186,8 +210,21 @@ pub(super) async fn delete(
             format!("{} is still in this cluster; stop it, or give it another manager.cluster", member.name);
         return Err(ApiError::conflict(problem));
     }
-    let was_there = app.db.remove_cluster(id, version.seen(&before, &ClusterView::from(&before))?).await?;
-    was_there.then(|| audit::deleted(audited(&before))).ok_or_else(|| ApiError::missing("cluster", id))
+    let gone = dependents_of(&app, &before).await?;
+    if !app.db.remove_cluster(id, version.seen(&before, &ClusterView::from(&before))?).await? {
+        return Err(ApiError::missing("cluster", id));
+    }
+    dependents::deleted(audited(&before), gone)
+}
+
+async fn dependents_of(app: &App, row: &cluster::Model) -> Result<Vec<Dependent>, ApiError> {
+    let tokens = app.db.join_tokens(app.clock.wall()).await?;
+    let tokens = tokens.into_iter().filter(|token| token.cluster.as_ref() == Some(&row.name));
+    let tokens =
+        tokens.map(|token| DependentKind::JoinToken.named(format!("{} ({})", token.id, token.roles)));
+    // A damaged setting must not keep its cluster from being deleted.
+    let entries = applications::entries(row).unwrap_or_default().into_iter();
+    Ok(entries.map(|entry| DependentKind::Application.named(entry.name)).chain(tokens).collect())
 }
 
 pub(super) async fn keys() -> Json<ClusterKeys> {

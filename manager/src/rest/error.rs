@@ -1,7 +1,6 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::to_bytes;
 use axum::response::{IntoResponse, Response};
 use d7y_manager_db::DbError;
 use http::{HeaderValue, StatusCode, header};
@@ -13,8 +12,6 @@ use crate::channels::chain;
 use crate::identity::IdentityError;
 
 pub(super) const PROBLEM: &str = "application/problem+json";
-/// Of what axum says about a request that it cannot parse, which may repeat a part of that.
-const MAX_REJECTION_BYTES: usize = 4096;
 
 /// The body of every error response (RFC 9457).
 #[derive(Serialize, JsonSchema)]
@@ -26,6 +23,9 @@ pub(super) struct ProblemDetails<'a> {
     detail: &'a str,
     /// A copy of `detail`, for Dragonfly's clients.
     message: &'a str,
+    /// The dotted key of the field or parameter that was refused, if the error is about one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<&'a str>,
 }
 
 /// Why a request was not done: one sentence for whoever sent it.
@@ -33,12 +33,18 @@ pub(super) struct ProblemDetails<'a> {
 pub(super) struct ApiError {
     status: StatusCode,
     message: String,
+    field: Option<String>,
     retry_after: Option<Duration>,
 }
 
 impl ApiError {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), retry_after: None }
+        Self { status, message: message.into(), field: None, retry_after: None }
+    }
+
+    /// Names the request's field that is at fault, so that a form can point to its input.
+    pub fn about(self, field: &str) -> Self {
+        Self { field: Some(field.to_owned()).filter(|field| !field.is_empty()), ..self }
     }
 
     /// Says how long to stay away, in whole seconds.
@@ -74,7 +80,8 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (title, detail) = (self.status.canonical_reason().unwrap_or_default(), &*self.message);
-        let problem = ProblemDetails { title, status: self.status.as_u16(), detail, message: detail };
+        let (status, field) = (self.status.as_u16(), self.field.as_deref());
+        let problem = ProblemDetails { title, status, detail, message: detail, field };
         let mut response = (self.status, [(header::CONTENT_TYPE, PROBLEM)], Json(problem)).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
             let challenge = HeaderValue::from_static(r#"Basic realm="d7y", charset="UTF-8""#);
@@ -88,18 +95,14 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Gives the refusals of axum itself the form of all others.
+/// Gives the refusals of axum itself the form of all others. Their text is dropped, because it may repeat a part of the request.
 pub(super) async fn as_problem(answer: Response) -> Response {
     let is_problem = answer.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == PROBLEM);
     if answer.status() < StatusCode::BAD_REQUEST || is_problem {
         return answer;
     }
-    let (mut head, body) = answer.into_parts();
-    let said = to_bytes(body, MAX_REJECTION_BYTES).await.unwrap_or_default();
-    let said = match String::from_utf8_lossy(&said) {
-        said if said.is_empty() => "the API does not support this request; see /api/v1/openapi.json".into(),
-        said => said,
-    };
+    let (mut head, _) = answer.into_parts();
+    let said = "the API does not support this request; see /api/v1/openapi.json";
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM));
     let body = ApiError::new(head.status, said).into_response().into_body();

@@ -1,7 +1,6 @@
 //! Lists that are filtered, searched and sorted by the fields of their rows: `?state=enable&search=an&sort=-created_at`.
 
 use std::cmp::Ordering;
-use std::collections::HashSet;
 use std::marker::PhantomData;
 
 use axum::extract::FromRequestParts;
@@ -40,15 +39,8 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let page = PageQuery::from_request_parts(parts, state).await?;
         let mut selection = page.selection();
-        let mut named = HashSet::new();
+        // `parameters::check` has refused unknown names, and values of the wrong type.
         for (key, value) in url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
-            // Clients add parameters of their own, such as `_=123` against caches.
-            if !["search", "sort"].contains(&&*key) && !T::FIELDS.contains(&&*key) {
-                continue;
-            }
-            if !named.insert(key.clone()) {
-                return Err(ApiError::bad("a query parameter is given twice"));
-            }
             let value: String = value.chars().take(MAX_TEXT_CHARS).collect();
             match &*key {
                 "search" => selection.search = Some(value).filter(|text| !text.is_empty()),
@@ -56,37 +48,26 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
                     let (name, order) = value
                         .strip_prefix('-')
                         .map_or((&*value, Order::Ascending), |name| (name, Order::Descending));
-                    selection.sort = Some((known(name, &[T::FIELDS, T::TIMES].concat())?, order));
+                    selection.sort = known(name, &[T::FIELDS, T::TIMES].concat()).map(|field| (field, order));
                 }
-                name => {
-                    let field = known(name, T::FIELDS)?;
-                    let is_sound = match &*kind::<T>(field) {
-                        "integer" => value.parse::<i64>().is_ok(),
-                        "boolean" => value.parse::<bool>().is_ok(),
-                        _ => true,
-                    };
-                    if !is_sound {
-                        return Err(ApiError::bad(format!("{field} must be of type {}", kind::<T>(field))));
-                    }
-                    selection.equal.push((field, value));
-                }
+                name => selection.equal.extend(known(name, T::FIELDS).map(|field| (field, value))),
             }
         }
         Ok(Self { page, uri: parts.uri.clone(), selection, of: PhantomData })
     }
 }
 
-/// In the words of JSON Schema.
-fn kind<T: Listed>(field: &str) -> String {
+/// The schema of a filter.
+fn filter<T: Listed>(field: &str) -> Value {
     let types = &taken::<T>()["properties"][field]["type"];
-    types.get(0).unwrap_or(types).as_str().unwrap_or("string").to_owned()
+    match types.get(0).unwrap_or(types).as_str().unwrap_or("string") {
+        "integer" => json!({ "type": "integer", "format": "int64" }),
+        other => json!({ "type": other }),
+    }
 }
 
-fn known(name: &str, fields: &[&'static str]) -> Result<&'static str, ApiError> {
-    fields.iter().copied().find(|field| *field == name).ok_or_else(|| {
-        let name: String = name.chars().take(64).collect();
-        ApiError::bad(format!("{name:?} is not a field of this list; the fields are: {}", fields.join(", ")))
-    })
+fn known(name: &str, fields: &[&'static str]) -> Option<&'static str> {
+    fields.iter().copied().find(|field| *field == name)
 }
 
 impl<T: Listed> Listing<T> {
@@ -136,7 +117,7 @@ impl<T: Listed> Input for Listing<T> {
     fn describe(operation: &mut Operation<'_>) {
         let columns = [T::FIELDS, T::TIMES].concat();
         for field in T::FIELDS {
-            operation.query(field, "Return only rows with this value", json!({ "type": kind::<T>(field) }));
+            operation.query(field, "Return only rows with this value", filter::<T>(field));
         }
         operation.query(
             "search",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use d7y_chassis::Secret;
 use d7y_manager_db::Vouched;
-use d7y_manager_db::entity::user;
+use d7y_manager_db::entity::{provider, user};
 use http::StatusCode;
 use serde_json::json;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use super::error::{ApiError, internal};
 use crate::auth::pace::{Cost, Payer};
 use crate::auth::reach::Reach;
 use crate::auth::throttle::{Charge, Line, Try};
-use crate::groups::{GroupMapping, Person};
+use crate::groups::{GroupMapping, Person, first_match};
 use crate::identity::Lane;
 use crate::ldap::LDAP;
 use crate::manager::Manager;
@@ -42,7 +42,7 @@ pub(super) struct Attempt<'a> {
 /// An OpenID provider, or the directory.
 pub(super) struct Voucher<'a> {
     pub name: &'a str,
-    pub id: Option<i64>,
+    pub row: Option<&'a provider::Model>,
     pub mappings: &'a [GroupMapping],
 }
 
@@ -117,7 +117,7 @@ impl<'a> Attempt<'a> {
             known.as_ref().map_or_else(|| format!("{}:{}", by.name, person.name), |user| user.name.clone());
         let record = Record::of_login(self.source).by(&name, format!("provider {}", by.name));
         let is_disabled = known.as_ref().is_some_and(|user| user.disabled);
-        let Some(mapping) = person.mapping(by.mappings).filter(|_| !is_disabled) else {
+        let Some(mapping) = first_match(by.mappings, &person.groups).filter(|_| !is_disabled) else {
             count(app, "wrong");
             let groups: Vec<_> = person.groups.iter().take(GROUPS_RECORDED).collect();
             record.with(audit::made(json!({ "groups": groups }))).refused(app, StatusCode::FORBIDDEN).await;
@@ -134,9 +134,10 @@ impl<'a> Attempt<'a> {
         }
         let vouched = Vouched {
             provider: by.name.to_owned(),
-            provider_id: by.id,
+            seen: by.row.cloned(),
             subject: person.subject,
             name: person.name,
+            groups: person.groups,
             role: mapping.role.as_str().into(),
             clusters: mapping.clusters.clone(),
         };
@@ -172,7 +173,7 @@ impl<'a> Attempt<'a> {
             self.failed_as(UNKNOWN).await;
             return Ok(None);
         };
-        self.vouched(Voucher { name: LDAP, id: None, mappings: &ldap.mappings }, person).await.map(Some)
+        self.vouched(Voucher { name: LDAP, row: None, mappings: &ldap.mappings }, person).await.map(Some)
     }
 
     fn succeeded(self) {

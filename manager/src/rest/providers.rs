@@ -1,8 +1,12 @@
 //! OpenID providers. A client's secret is written and used, never shown; and as the issuer stays, it is never sent to another.
 
+use std::collections::HashSet;
+
+use axum::Json;
 use axum::extract::{Path, State};
 use d7y_chassis::Secret;
-use d7y_manager_db::entity::provider;
+use d7y_manager_db::Owners;
+use d7y_manager_db::entity::{provider, user};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +15,7 @@ use serde_json::json;
 use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
+use super::dependents::{self, Dependent, DependentKind, Dependents};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
@@ -18,7 +23,7 @@ use super::pages::{Paged, time};
 use super::roles::{self, LABEL, MAX_TEXT_CHARS, check_label, check_text};
 use super::users::check_clusters;
 use super::versions::{IfMatch, Shown, Tagged};
-use crate::groups::GroupMapping;
+use crate::groups::{GroupMapping, remapped};
 use crate::ldap::LDAP;
 use crate::manager::App;
 use crate::oidc;
@@ -88,10 +93,10 @@ pub(super) struct ProviderPatch {
     external_url: Option<String>,
     /// Scopes to request in addition to openid.
     scopes: Option<Vec<String>>,
-    /// The claim that lists a user's groups, or a dotted path to it.
+    /// The claim that lists a user's groups, or a dotted path to it. After a change, all users have to sign in again.
     #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
     groups_claim: Option<String>,
-    /// Replaces all existing mappings. They apply to each user at the next sign-in.
+    /// Replaces all existing mappings. They apply to all users at once.
     #[schemars(length(max = MAX_MAPPINGS))]
     mappings: Option<Vec<GroupMapping>>,
 }
@@ -130,7 +135,7 @@ pub(super) async fn create(
     };
     let mut row = with.applied(&app, &caller, blank).await?;
     row.authorization_url = authorization_url(&app, &row).await?;
-    let made = view(&app.db.keep_provider(row, None).await?);
+    let made = view(&app.db.add_provider(row).await?);
     Ok((audit::made(&made), Tagged(made)))
 }
 
@@ -145,18 +150,41 @@ pub(super) async fn change(
     let mut row = wanted.applied(&app, &caller, before.clone()).await?;
     // A group can be shut out while the provider is away.
     row.authorization_url = authorization_url(&app, &row).await.unwrap_or(row.authorization_url);
-    let after = view(&app.db.keep_provider(row, Some(&before)).await?);
+    let (old, new, is_same_claim) =
+        (mappings(&before), mappings(&row), before.groups_claim == row.groups_claim);
+    let changed =
+        app.db.change_provider(row, &before, |user| remapped(user, &old, &new).filter(|_| is_same_claim));
+    let after = view(&changed.await?);
     Ok((audit::changed(view(&before), &after), Tagged(after)))
+}
+
+pub(super) async fn dependents(State(app): State<App>, Path(id): Path<i64>) -> Result<Dependents, ApiError> {
+    let row = find(&app, id).await?;
+    Ok(Json(dependents_of(&app, &row).await?))
 }
 
 pub(super) async fn delete(
     Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
-) -> Changed<StatusCode> {
+) -> Changed<Dependents> {
     let before = to_change(&app, &caller, id).await?;
-    let was_there = app.db.remove_provider(id, version.seen(&before, &view(&before))?).await?;
-    was_there.then(|| audit::deleted(view(&before))).ok_or_else(|| ApiError::missing("OIDC provider", id))
+    version.seen(&before, &view(&before))?;
+    let gone = dependents_of(&app, &before).await?;
+    if !app.db.remove_provider(id, Some(&before)).await? {
+        return Err(ApiError::missing("OIDC provider", id));
+    }
+    dependents::deleted(view(&before), gone)
+}
+
+async fn dependents_of(app: &App, row: &provider::Model) -> Result<Vec<Dependent>, ApiError> {
+    let users = users_of(app, row).await?;
+    let owned = dependents::of(app, Owners::Provider(&row.name)).await?;
+    Ok(users.into_iter().map(|user| DependentKind::User.named(user.name)).chain(owned).collect())
+}
+
+async fn users_of(app: &App, row: &provider::Model) -> Result<Vec<user::Model>, ApiError> {
+    Ok(app.db.users().await?.into_iter().filter(|user| user.provider.as_ref() == Some(&row.name)).collect())
 }
 
 /// Who changes anything of a provider decides who gets its roles, and so has to have them all.
@@ -164,6 +192,12 @@ async fn to_change(app: &App, caller: &Caller, id: i64) -> Result<provider::Mode
     let row = find(app, id).await?;
     for mapping in mappings(&row) {
         roles::to_give(app, caller, &mapping.role).await?;
+    }
+    let mut checked = HashSet::new();
+    for user in users_of(app, &row).await? {
+        if checked.insert((user.role.clone(), user.clusters.is_some())) {
+            roles::may_manage(app, caller, &user).await?;
+        }
     }
     Ok(row)
 }
@@ -214,11 +248,15 @@ fn check(row: &provider::Model) -> Result<(), ApiError> {
     }
     let is_unfit = |text: &str| oidc::confidential(text).is_none() || text.contains(['?', '#', '@', ' ']);
     let Some((field, _)) = urls.iter().find(|(_, text)| is_unfit(text)) else { return Ok(()) };
-    Err(ApiError::bad(format!("{field} must be an https:// URL without a query or a login")))
+    Err(ApiError::bad(format!("{field} must be an https:// URL without a query or a login")).about(field))
 }
 
 fn check_needed(field: &str, text: &str) -> Result<(), ApiError> {
-    if text.is_empty() { Err(ApiError::bad(format!("{field} is required"))) } else { check_text(field, text) }
+    if text.is_empty() {
+        Err(ApiError::bad(format!("{field} is required")).about(field))
+    } else {
+        check_text(field, text)
+    }
 }
 
 async fn authorization_url(app: &App, row: &provider::Model) -> Result<String, ApiError> {

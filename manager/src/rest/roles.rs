@@ -1,7 +1,7 @@
 //! Roles: names for permissions. `root` and `guest` are built in.
 
 use axum::extract::{Path, State};
-use d7y_manager_db::entity::role;
+use d7y_manager_db::entity::{role, user};
 use d7y_manager_db::{DbError, UserRole};
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -15,6 +15,7 @@ use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::Paged;
 use super::versions::{IfMatch, Shown, Tagged};
+use crate::auth::permission::Permission;
 use crate::auth::rights::{MAX_RIGHTS, Right, Rights};
 use crate::manager::App;
 
@@ -93,21 +94,21 @@ pub(super) async fn change(
     version: IfMatch,
     Sent(wanted): Sent<RolePatch>,
 ) -> Changed<Tagged<RoleView>> {
-    let before = custom(&app, id).await?;
+    let before = custom(&app, &caller, id).await?;
     check_text("bio", wanted.bio.as_deref().unwrap_or_default())?;
     let permissions = wanted.permissions.map(|words| granted(&caller, &words)).transpose()?;
-    let seen = version.seen(&before, &view(&before))?;
-    let after = app.db.change_role(id, seen, wanted.bio, permissions).await?;
+    version.seen(&before, &view(&before))?;
+    let after = app.db.change_role(id, Some(&before), wanted.bio, permissions).await?;
     let after = view(&after.ok_or_else(|| ApiError::missing("role", id))?);
     Ok((audit::changed(view(&before), &after), Tagged(after)))
 }
 
 pub(super) async fn delete(
-    State(app): State<App>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {
-    let before = custom(&app, id).await?;
+    let before = custom(&app, &caller, id).await?;
     if app.config.ldap.mappings.iter().any(|mapping| mapping.role == before.name) {
         return Err(DbError::RoleInUse("ldap.mappings of the configuration".to_owned()).into());
     }
@@ -123,6 +124,21 @@ pub(super) async fn to_give(app: &App, caller: &Caller, name: &str) -> Result<Us
     Ok(role)
 }
 
+/// Refuses a change to a user, or to their tokens or sessions, if that user has a permission that the caller lacks.
+pub(super) async fn may_manage(app: &App, caller: &Caller, user: &user::Model) -> Result<(), ApiError> {
+    is_within(caller, &Rights::of_user(&app.db, user).await?, &format!("the user {}", user.name))
+}
+
+/// Refuses a change to `subject` unless the caller has all of its permissions. What every user may do with their own records does not count.
+fn is_within(caller: &Caller, rights: &Rights, subject: &str) -> Result<(), ApiError> {
+    let lacking = rights.iter().find(|it| !matches!(it, Permission::Own(_)) && !caller.rights.have(*it));
+    lacking.map_or(Ok(()), |permission| {
+        Err(ApiError::forbidden(format!(
+            "{subject} has permissions that your user or token lacks, such as {permission}; ask an administrator who has them all"
+        )))
+    })
+}
+
 pub(super) fn check_label(name: &str) -> Result<(), ApiError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let fits = name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || "._-".contains(c));
@@ -130,7 +146,8 @@ pub(super) fn check_label(name: &str) -> Result<(), ApiError> {
         true => Ok(()),
         false => Err(ApiError::bad(
             "the name must have 1 to 64 lowercase letters, digits, '.', '_' or '-', and start with a letter or digit",
-        )),
+        )
+        .about("name")),
     }
 }
 
@@ -139,7 +156,8 @@ pub(super) fn check_text(field: &str, text: &str) -> Result<(), ApiError> {
     match text.chars().count() <= MAX_TEXT_CHARS && !text.contains(char::is_control) {
         true => Ok(()),
         false => {
-            Err(ApiError::bad(format!("{field} must be one line of at most {MAX_TEXT_CHARS} characters")))
+            Err(ApiError::bad(format!("{field} must be one line of at most {MAX_TEXT_CHARS} characters"))
+                .about(field))
         }
     }
 }
@@ -151,11 +169,12 @@ fn granted(caller: &Caller, words: &[String]) -> Result<String, ApiError> {
     Ok(json!(rights.words()).to_string())
 }
 
-async fn custom(app: &App, id: i64) -> Result<role::Model, ApiError> {
+async fn custom(app: &App, caller: &Caller, id: i64) -> Result<role::Model, ApiError> {
     let row = app.db.role(id).await?.ok_or_else(|| ApiError::missing("role", id))?;
     if view(&row).built_in {
         return Err(ApiError::conflict(format!("{} is built in; create a custom role instead", row.name)));
     }
+    is_within(caller, &Rights::of_row(&row), &format!("the role {}", row.name))?;
     Ok(row)
 }
 

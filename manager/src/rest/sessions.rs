@@ -24,7 +24,7 @@ use super::listing::{Listed, Listing};
 use super::login;
 use super::openapi::Answered;
 use super::pages::{Paged, time};
-use super::users;
+use super::{roles, users};
 use crate::auth::pace::{Cost, Payer};
 use crate::auth::permission::{Permission, Resource};
 use crate::identity;
@@ -136,6 +136,9 @@ pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> C
     };
     let session = app.db.session_by_id(id).await?.filter(may);
     let session = session.ok_or_else(|| ApiError::not_found(format!("you have no session {id}")))?;
+    if session.user_id != caller.user_id {
+        roles::may_manage(&app, &caller, &users::find(&app, session.user_id).await?).await?;
+    }
     app.db.end_session(session.user_id, id).await?;
     Ok((audit::changed(view(&session), ()), StatusCode::OK))
 }

@@ -104,7 +104,7 @@ pub(super) async fn finish(
         }
     };
     let mappings = providers::mappings(&provider);
-    let voucher = Voucher { name: &provider.name, id: Some(provider.id), mappings: &mappings };
+    let voucher = Voucher { name: &provider.name, row: Some(&provider), mappings: &mappings };
     let user = attempt.vouched(voucher, person).await?;
     Arrival { address, headers, uri, credential }.admit(app.clone(), user).await
 }

@@ -4,17 +4,18 @@ use axum::Json;
 use axum::extract::{Path, State};
 use d7y_manager_db::entity::token;
 use d7y_manager_db::{NewToken, Timestamp};
-use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::{Call, Credential};
+use super::access::{Call, Caller, Credential};
 use super::audit::{self, Changed};
 use super::body::Sent;
+use super::dependents::{self, Dependent, DependentKind, Dependents};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
-use super::roles::check_text;
+use super::roles::{self, check_text};
+use super::users;
 use crate::auth::permission::{Permission, Resource};
 use crate::auth::rights::{MAX_RIGHTS, Right, Rights};
 use crate::identity;
@@ -25,6 +26,7 @@ const MAX_NAME_CHARS: usize = 64;
 const PREFIX_CHARS: usize = 12;
 
 #[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct TokenRequest {
     /// A name that describes the token's purpose.
     #[schemars(length(min = 1, max = MAX_NAME_CHARS))]
@@ -35,6 +37,13 @@ pub(super) struct TokenRequest {
     scopes: Vec<String>,
     /// Expiry time in RFC 3339 format, in UTC. Default: the token does not expire.
     expired_at: Option<String>,
+    /// For Dragonfly's clients. It must be the caller's id.
+    #[schemars(extend("deprecated" = true))]
+    user_id: Option<i64>,
+    /// For Dragonfly's clients. It is ignored.
+    #[serde(rename = "bio")]
+    #[schemars(extend("deprecated" = true))]
+    _bio: Option<String>,
 }
 
 /// A personal access token, without its secret.
@@ -83,10 +92,16 @@ pub(super) async fn create(
     Sent(request): Sent<TokenRequest>,
 ) -> Changed<Json<MadeToken>> {
     check_text("name", &request.name)?;
-    if request.name.is_empty() || request.name.chars().count() > MAX_NAME_CHARS {
-        return Err(ApiError::bad("a token's name must have 1 to 64 characters"));
+    if request.name.trim().is_empty() || request.name.chars().count() > MAX_NAME_CHARS {
+        return Err(
+            ApiError::bad("a token's name must have 1 to 64 characters, and not only spaces").about("name")
+        );
     }
-    let scopes = Right::parse(&request.scopes).map_err(ApiError::bad)?;
+    if request.user_id.is_some_and(|id| id != caller.user_id) {
+        let problem = "a token always belongs to the user who creates it; sign in as that user";
+        return Err(ApiError::forbidden(problem).about("user_id"));
+    }
+    let scopes = Right::parse(&request.scopes).map_err(|why| ApiError::bad(why).about("scopes"))?;
     // One without scopes would also be good for the resources of later versions.
     let is_within = Rights::of_scopes(&caller.scopes).cover(&Rights::of_scopes(&scopes));
     if !is_within || (scopes.is_empty() && !caller.scopes.is_empty()) {
@@ -94,6 +109,9 @@ pub(super) async fn create(
         return Err(ApiError::forbidden(problem));
     }
     let expires_at = request.expired_at.as_deref().map(expiry).transpose()?;
+    if expires_at.is_some_and(|at| at <= app.clock.wall()) {
+        return Err(ApiError::bad("the expiry time must be in the future").about("expired_at"));
+    }
     if caller.until.is_some_and(|until| expires_at.is_none_or(|at| at > until)) {
         let problem = "a token cannot create a token that outlives it; set an earlier expired_at";
         return Err(ApiError::forbidden(problem));
@@ -115,16 +133,39 @@ pub(super) async fn create(
     Ok((audit::made(audited(&kept)), Json(MadeToken { view: view(&kept), token: token.expose().to_owned() })))
 }
 
-/// Of somebody else only for who may write tokens, which no tenant may.
-pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> Changed<StatusCode> {
-    let of = (!caller.rights.have(Permission::Write(Resource::Tokens))).then_some(caller.user_id);
-    let before = app.db.token_by_id(id).await?.as_ref().map(audited);
-    let was_there = app.db.remove_token(id, of).await?;
-    was_there.then(|| audit::deleted(before)).ok_or_else(|| ApiError::missing("personal access token", id))
+pub(super) async fn dependents(
+    Call { app, caller }: Call,
+    Path(id): Path<i64>,
+) -> Result<Dependents, ApiError> {
+    Ok(Json(with_dependents(&app, &caller, id).await?.1))
+}
+
+pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> Changed<Dependents> {
+    let (before, gone) = with_dependents(&app, &caller, id).await?;
+    if before.user_id != caller.user_id {
+        roles::may_manage(&app, &caller, &users::find(&app, before.user_id).await?).await?;
+    }
+    if !app.db.remove_token(id, Some(before.user_id)).await? {
+        return Err(ApiError::missing("personal access token", id));
+    }
+    dependents::deleted(audited(&before), gone)
+}
+
+/// Another user's token is found only by a caller who may write tokens, which no tenant may.
+async fn with_dependents(
+    app: &App,
+    caller: &Caller,
+    id: i64,
+) -> Result<(token::Model, Vec<Dependent>), ApiError> {
+    let sees_all = caller.rights.have(Permission::Write(Resource::Tokens));
+    let row = app.db.token_by_id(id).await?.filter(|row| sees_all || row.user_id == caller.user_id);
+    let row = row.ok_or_else(|| ApiError::missing("personal access token", id))?;
+    let made = app.db.tokens_made_with(id).await?;
+    Ok((row, made.into_iter().map(|row| DependentKind::Token.named(row.name)).collect()))
 }
 
 fn expiry(text: &str) -> Result<Timestamp, ApiError> {
-    let bad = || ApiError::bad("expired_at must be a time such as 2027-01-31T12:00:00Z");
+    let bad = || ApiError::bad("expired_at must be a time such as 2027-01-31T12:00:00Z").about("expired_at");
     let at = humantime::parse_rfc3339_weak(text).map_err(|_| bad())?;
     let since = at.duration_since(std::time::UNIX_EPOCH).map_err(|_| bad())?;
     Ok(Timestamp(i64::try_from(since.as_millis()).map_err(|_| bad())?))

@@ -4,14 +4,16 @@ use axum::Json;
 use axum::extract::{Path, State};
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::user;
-use d7y_manager_db::{NewAccount, UserChange};
+use d7y_manager_db::{NewAccount, Owners, UserChange};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::json;
 
 use super::access::Call;
 use super::audit::{self, Changed};
 use super::body::Sent;
+use super::dependents::{self, Dependents};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
@@ -55,6 +57,12 @@ pub(super) struct MadeUser {
     /// The generated password. It is shown only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     password: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MadePassword {
+    /// The generated password. It is shown only once.
+    password: String,
 }
 
 /// The caller.
@@ -129,12 +137,13 @@ pub(super) async fn own(Call { app, caller }: Call) -> Result<Json<Oneself>, Api
 pub(super) async fn create(Call { app, caller }: Call, Sent(new): Sent<NewUser>) -> Changed<Json<MadeUser>> {
     let role = roles::to_give(&app, &caller, &new.role).await?;
     if !login::is_name(&new.name) {
-        return Err(ApiError::bad("a user's name must have 1 to 64 letters, digits, '.', '_', '-' or '@'"));
+        return Err(ApiError::bad("a user's name must have 1 to 64 letters, digits, '.', '_', '-' or '@'")
+            .about("name"));
     }
     check_clusters(&app, new.clusters.as_deref()).await?;
     let made_up = new.password.is_none().then(identity::random_password);
     let password = new.password.or_else(|| made_up.clone().map(Secret::new)).unwrap_or_default();
-    check_password(&password)?;
+    check_password("password", &password)?;
     let password_hash = app.logins.hashing.hash(password).await?;
     let account = NewAccount { name: new.name, password_hash, role, clusters: new.clusters };
     let user = app.db.add_account(account, app.clock.wall()).await?;
@@ -149,7 +158,8 @@ pub(super) async fn change(
     Sent(wanted): Sent<UserPatch>,
 ) -> Changed<Tagged<UserView>> {
     let before = find(&app, id).await?;
-    let mut seen = version.seen(&before, &view(&before))?;
+    roles::may_manage(&app, &caller, &before).await?;
+    version.seen(&before, &view(&before))?;
     let is_placed_anew = wanted.role.is_some() || wanted.clusters.is_some();
     if is_placed_anew {
         is_local(&before, "determines the role and the clusters; change its mappings")?;
@@ -158,7 +168,6 @@ pub(super) async fn change(
     if is_placed_anew || wanted.state == Some(UserState::Enable) {
         roles::to_give(&app, &caller, &wanted.role.clone().unwrap_or_else(|| before.role.to_string()))
             .await?;
-        seen = Some(&before);
     }
     check_clusters(&app, wanted.clusters.as_ref().and_then(Option::as_deref)).await?;
     let change = UserChange {
@@ -166,25 +175,57 @@ pub(super) async fn change(
         clusters: wanted.clusters,
         disabled: wanted.state.map(|state| state == UserState::Disable),
     };
-    let user = app.db.change_user(id, seen, change).await?.ok_or_else(|| ApiError::missing("user", id))?;
+    let user =
+        app.db.change_user(id, Some(&before), change).await?.ok_or_else(|| ApiError::missing("user", id))?;
     tracing::info!(user = user.name, role = %user.role, disabled = user.disabled, "a user was changed");
     Ok((audit::changed(view(&before), view(&user)), Tagged(view(&user))))
 }
 
-/// For good, with its tokens and sessions. Its jobs and its records stay.
+pub(super) async fn dependents(State(app): State<App>, Path(id): Path<i64>) -> Result<Dependents, ApiError> {
+    let user = find(&app, id).await?;
+    Ok(Json(dependents::of(&app, Owners::User(user.id)).await?))
+}
+
+/// For good, with its tokens, sessions and schedules. Its jobs and its records stay.
 pub(super) async fn delete(
     Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
-) -> Changed<StatusCode> {
+) -> Changed<Dependents> {
     let before = find(&app, id).await?;
+    roles::may_manage(&app, &caller, &before).await?;
     version.seen(&before, &view(&before))?;
     // The row is all that keeps a provider's user out.
     if before.disabled && before.provider.is_some() {
         roles::to_give(&app, &caller, &before.role.to_string()).await?;
     }
-    let was_there = app.db.remove_user(id, Some(&before)).await?;
-    was_there.then(|| audit::deleted(view(&before))).ok_or_else(|| ApiError::missing("user", id))
+    let gone = dependents::of(&app, Owners::User(id)).await?;
+    if !app.db.remove_user(id, Some(&before)).await? {
+        return Err(ApiError::missing("user", id));
+    }
+    dependents::deleted(view(&before), gone)
+}
+
+/// Replaces another user's password with a generated one. Their sessions end, and their tokens stay valid.
+pub(super) async fn generate_password(
+    Call { app, caller }: Call,
+    Path(id): Path<i64>,
+) -> Changed<Json<MadePassword>> {
+    let user = find(&app, id).await?;
+    if user.id == caller.user_id {
+        return Err(ApiError::conflict(
+            "you cannot reset your own password; change it with your current one",
+        ));
+    }
+    roles::may_manage(&app, &caller, &user).await?;
+    // The caller learns the password, and so gains the role for good.
+    roles::to_give(&app, &caller, &user.role.to_string()).await?;
+    is_local(&user, "manages the password; reset it there")?;
+    let password = identity::random_password();
+    let hash = app.logins.hashing.hash(Secret::new(password.clone())).await?;
+    app.db.set_password(&user, &hash).await?;
+    tracing::info!(user = user.name, by = caller.name, "a user's password was reset");
+    Ok((audit::made(json!({ "name": user.name })), Json(MadePassword { password })))
 }
 
 /// One's own, knowing the old one. Sessions end; tokens stay good.
@@ -200,11 +241,11 @@ pub(super) async fn reset_password(
     let user = app.db.user(id).await?.ok_or_else(foreign)?;
     is_local(&user, "manages the password; change it there")?;
     if login::check(&app, caller.address, &user.name, wanted.old_password).await?.is_none() {
-        return Err(ApiError::forbidden("the old password is wrong"));
+        return Err(ApiError::forbidden("the old password is wrong").about("old_password"));
     }
-    check_password(&wanted.new_password)?;
+    check_password("new_password", &wanted.new_password)?;
     let hash = app.logins.hashing.hash(wanted.new_password).await?;
-    app.db.set_password(id, &hash).await?;
+    app.db.set_password(&user, &hash).await?;
     tracing::info!(user = user.name, "a user changed the password");
     Ok(StatusCode::OK)
 }
@@ -238,12 +279,13 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Opti
     T::deserialize(from).map(Some)
 }
 
-fn check_password(password: &Secret) -> Result<(), ApiError> {
+fn check_password(field: &str, password: &Secret) -> Result<(), ApiError> {
     match (MIN_PASSWORD_CHARS..=MAX_PASSWORD_CHARS).contains(&password.expose().chars().count()) {
         true => Ok(()),
         false => Err(ApiError::bad(format!(
             "a password must have {MIN_PASSWORD_CHARS} to {MAX_PASSWORD_CHARS} characters"
-        ))),
+        ))
+        .about(field)),
     }
 }
 

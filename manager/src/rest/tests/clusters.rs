@@ -78,7 +78,8 @@ async fn lists_are_filtered_searched_and_sorted() {
     ] {
         assert_eq!(each(&api.get(&format!("audits?{query}"), &root).await, "id"), ids, "{query}");
     }
-    for (query, part) in [("sort=scopes", "id, name"), ("id=x", "integer"), ("id=1&id=2", "twice")] {
+    for (query, part) in [("sort=scopes", "id, -id, name"), ("id=x", "whole number"), ("id=1&id=2", "twice")]
+    {
         api.refuses(part, &format!("GET clusters?{query}"), &root, Value::Null).await;
     }
 }

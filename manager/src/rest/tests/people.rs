@@ -24,12 +24,12 @@ impl Api {
 async fn a_role_holds_at_once_and_stays_while_it_is_used() {
     let api = Api::new().await;
     let (root, ops) = (api.token(1, &[]).await, api.of_role("ops", &["job:read", "jobs:read"]).await);
-    assert_eq!(api.get("roles/3", &root).await["permissions"], json!(["jobs:read"]));
+    assert_eq!(api.get("roles/4", &root).await["permissions"], json!(["jobs:read"]));
     let own = json!(["read jobs", "keep own users", "keep own personal-access-tokens"]);
     assert_eq!(api.get("user", &ops).await["permissions"], own);
     api.follow(&[
         (&ops, "GET clusters", json!({}), 403),
-        (&root, "PATCH roles/3", json!({ "permissions": ["clusters:read"] }), 200),
+        (&root, "PATCH roles/4", json!({ "permissions": ["clusters:read"] }), 200),
         (&ops, "GET clusters", json!({}), 200),
         (&ops, "GET jobs", json!({}), 403),
         (&root, "POST roles", json!({ "name": "root", "permissions": [] }), 409),
@@ -37,10 +37,10 @@ async fn a_role_holds_at_once_and_stays_while_it_is_used() {
         (&root, "POST roles", json!({ "name": "x", "permissions": ["jobs:eat"] }), 400),
         (&root, "PATCH roles/2", json!({ "permissions": ["jobs"] }), 409),
         (&root, "DELETE roles/1", json!({}), 409),
-        (&root, "DELETE roles/3", json!({}), 409),
+        (&root, "DELETE roles/4", json!({}), 409),
         (&root, "DELETE users/3", json!({}), 200),
         (&ops, "GET clusters", json!({}), 401),
-        (&root, "DELETE roles/3", json!({}), 200),
+        (&root, "DELETE roles/4", json!({}), 200),
         (&root, "PATCH users/2", json!({ "role": "ops" }), 422),
     ])
     .await;
@@ -62,11 +62,12 @@ async fn nobody_gives_more_by_a_role_a_user_a_mapping_or_a_token() {
     api.follow(&[
         (&hr, "POST roles", json!({ "name": "more", "permissions": ["jobs"] }), 403),
         (&hr, "POST roles", json!({ "name": "less", "permissions": ["jobs:read"] }), 200),
-        (&hr, "PATCH roles/3", json!({ "permissions": ["users", "roles", "audits:read"] }), 403),
+        (&hr, "PATCH roles/4", json!({ "permissions": ["users", "roles", "audits:read"] }), 403),
         (&hr, "PATCH users/3", json!({ "role": "root" }), 403),
         (&hr, "PATCH users/4", json!({ "clusters": null }), 403),
         (&hr, "POST users", json!({ "name": "ann", "role": "root", "clusters": [1] }), 403),
-        (&hr, "PATCH users/2", json!({ "role": "less", "clusters": [1] }), 200),
+        (&hr, "POST users", json!({ "name": "bob", "role": "less" }), 200),
+        (&hr, "PATCH users/5", json!({ "role": "less", "clusters": [1] }), 200),
         (&hr, "POST oidc-providers", provider("root"), 403),
         (&hr, "POST oidc-providers", provider("less"), 424),
         (&tenant, "PATCH users/4", json!({ "clusters": null }), 403),
@@ -105,7 +106,7 @@ async fn nobody_lets_a_root_in_by_deleting_or_changing_what_keeps_him_out() {
     api.manager.db.vouch(vouched(), Timestamp::now()).await.unwrap();
     add_provider(&api).await;
     api.follow(&[
-        (&hr, "PATCH users/4", json!({ "state": "disable" }), 200),
+        (&root, "PATCH users/4", json!({ "state": "disable" }), 200),
         (&hr, "DELETE users/4", json!({}), 403),
         (&hr, "PATCH oidc-providers/1", json!({ "mappings": [], "groups_claim": "nickname" }), 403),
         (&hr, "DELETE oidc-providers/1", json!({}), 403),
@@ -129,12 +130,12 @@ async fn add_provider(api: &Api) {
     let (name, mappings) = ("corp".into(), r#"[{"group":"*","role":"root"}]"#.into());
     let mut corp = provider::Model { name, mappings, ..Default::default() };
     corp.seal(&api.manager.vault, "s").unwrap();
-    api.manager.db.keep_provider(corp, None).await.unwrap();
+    api.manager.db.add_provider(corp).await.unwrap();
 }
 
 fn vouched() -> Vouched {
     let (provider, subject, name) = ("ldap".into(), "1".into(), "ann".into());
-    Vouched { provider, provider_id: None, subject, name, role: UserRole::Root, clusters: None }
+    Vouched { provider, seen: None, subject, name, groups: Vec::new(), role: UserRole::Root, clusters: None }
 }
 
 #[tokio::test]

@@ -73,13 +73,12 @@ async fn a_session_ends_with_signing_out_a_new_password_and_its_user() {
 async fn every_change_and_refusal_has_a_record_and_none_has_a_secret() {
     let api = Api::new().await;
     let (root, guest) = (api.token(1, &[]).await, api.token(2, &[]).await);
-    let login =
-        json!({ "registry": "r.example", "url": "r.example/a", "username": "u", "password": PASSWORD });
+    let login = |key: &str, value: &str| json!({ key: value, "username": "u", "password": PASSWORD });
     let requests = [
         ("users", &root, json!({ "name": "ann", "role": "guest" })),
         ("personal-access-tokens", &guest, json!({ "name": "mine" })),
-        ("registry-credentials", &root, login.clone()),
-        ("jobs", &root, json!({ "type": "preheat", "args": login })),
+        ("registry-credentials", &root, login("registry", "r.example")),
+        ("jobs", &root, json!({ "type": "preheat", "args": login("url", "r.example/a") })),
         ("clusters", &guest, json!({ "name": "theirs" })),
         ("sessions", &guest, json!({ "name": PASSWORD, "password": "root" })),
     ];

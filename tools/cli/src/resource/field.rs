@@ -39,7 +39,9 @@ impl Field {
     }
 
     pub fn of_body(body: &'static Value) -> impl Iterator<Item = Self> {
-        super::entries(&body["properties"]).map(|(name, schema)| Self {
+        // Deprecated fields exist only for Dragonfly's clients.
+        let fields = super::entries(&body["properties"]).filter(|(_, schema)| schema["deprecated"] != true);
+        fields.map(|(name, schema)| Self {
             name,
             part: Part::Body,
             schema,

@@ -115,8 +115,11 @@ impl Call {
             {
                 return output.print(&answer, &show::overview(&answer)).map(|()| ExitCode::SUCCESS);
             }
+            Ok(Value::Array(gone)) if self.method == "delete" && matches!(output, Form::Text) => {
+                return show::print_deleted(&gone);
+            }
             Ok(answer) => return show::print(&answer, output, &self.columns()),
-            Err(error) => reworded(error),
+            Err(error) => error,
         };
         let code = match error.downcast_ref().map(|Refused { status, .. }| *status) {
             Some(404) => 4,
@@ -241,18 +244,6 @@ fn file(matches: &ArgMatches) -> Result<Value> {
         path.display()
     );
     Ok(fields)
-}
-
-/// Rewords the refusal of a field. The manager's JSON parser names a position in a body that the user never sees.
-fn reworded(mut error: anyhow::Error) -> anyhow::Error {
-    if let Some(Refused { message, .. }) = error.downcast_mut()
-        && let Some(problem) =
-            message.strip_prefix("Failed to deserialize the JSON body into the target type: ")
-    {
-        let problem = problem.rsplit_once(" at line ").map_or(problem, |(problem, _)| problem);
-        *message = format!("{problem}; --help lists the fields and their values");
-    }
-    error
 }
 
 fn encoded(text: &str) -> String {

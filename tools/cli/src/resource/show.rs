@@ -31,6 +31,14 @@ pub fn print(answer: &Value, form: Form, columns: &[&str]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Lists the records that a deletion has taken with it, if there are any.
+pub fn print_deleted(gone: &[Value]) -> Result<ExitCode> {
+    if !gone.is_empty() {
+        Form::Text.print(&json!(gone), &format!("Also deleted:\n{}", table(gone, &["kind", "name"])))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 /// `d7y live overview`: a row for each cluster, and then the problems.
 pub fn overview(answer: &Value) -> String {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();

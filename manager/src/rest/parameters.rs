@@ -1,0 +1,60 @@
+//! Checks the path and the query of each request against the parameters that its route has in the OpenAPI document.
+//!
+//! An unknown query parameter is refused, because ignoring a misspelt filter or option would give more than was asked for.
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use http::{Method, StatusCode, Uri};
+use serde_json::{Map, Value, json};
+
+use super::body::Fault;
+use super::error::ApiError;
+
+/// The state is the route's path and method.
+pub(super) async fn check(
+    State((path, method)): State<(String, Method)>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let found = path_fault(&path, request.uri()).or_else(|| query_fault(&path, &method, request.uri()));
+    match found {
+        Some(fault) => Err(fault.with_status(StatusCode::BAD_REQUEST)),
+        None => Ok(next.run(request).await),
+    }
+}
+
+fn path_fault(path: &str, uri: &Uri) -> Option<Fault> {
+    let (_, id) = path.split('/').zip(uri.path().split('/')).find(|(part, _)| *part == "{id}")?;
+    id.parse::<i64>().is_err().then(|| Fault::new("id", "in the address must be a whole number"))
+}
+
+fn query_fault(path: &str, method: &Method, uri: &Uri) -> Option<Fault> {
+    let operation = &super::openapi()["paths"][path][method.as_str().to_lowercase()];
+    // Health probes and sign-in pages carry parameters of other programs.
+    if operation["x-permission"] == "open" {
+        return None;
+    }
+    let mut schema = json!({ "properties": {}, "required": [], "additionalProperties": false });
+    for parameter in operation["parameters"].as_array()?.iter().filter(|it| it["in"] == "query") {
+        schema["properties"][parameter["name"].as_str()?] = parameter["schema"].clone();
+        if parameter["required"] == true {
+            schema["required"].as_array_mut()?.push(parameter["name"].clone());
+        }
+    }
+    let mut given = Map::new();
+    for (key, text) in url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
+        // Clients add `_=123` against caches, and Dragonfly's list jobs with `type=preheat`.
+        if key.starts_with('_') || (key == "type" && text == "preheat" && path.ends_with("/jobs")) {
+            continue;
+        }
+        let typed = match schema["properties"][&*key]["type"].as_str() {
+            Some("integer" | "boolean") => serde_json::from_str::<Value>(&text).ok(),
+            _ => None,
+        };
+        if given.insert(key.to_string(), typed.unwrap_or_else(|| json!(text))).is_some() {
+            return Some(Fault::new("", "has a query parameter twice"));
+        }
+    }
+    Fault::find(&Value::Object(given), &schema, "")
+}
