@@ -130,11 +130,11 @@ impl Hosts {
             (Some(name), _) if name == ALL_CLUSTERS => Ok(None),
             (Some(name), _) if clusters.iter().any(|cluster| cluster.name == name) => Ok(Some(name)),
             (Some(_), _) => {
-                Err(Unissued::Terms("there is no such cluster; `d7y cluster list` shows their names"))
+                Err(Unissued::Terms("there is no such cluster; choose one from the list of clusters"))
             }
             (None, [only]) => Ok(Some(only.name.clone())),
             (None, _) => Err(Unissued::Terms(
-                "the manager has several clusters; name the token's cluster (--cluster), or * to let its hosts join any",
+                "the manager has several clusters; name the token's cluster, or * to let its hosts join any",
             )),
         }
     }

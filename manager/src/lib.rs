@@ -196,6 +196,7 @@ async fn take_up(manager: &Arc<Manager>, warm_up: &WarmUpConfig, tasks: &Tasks) 
     }
     clock.join(db.join_clock(clock.wall()).await?);
     db.default_cluster(clock.wall()).await?;
+    manager.config.ldap.remap_users(db).await?;
     manager.issuing.list_revoked(db).await?;
     keep_nodes_warm(tasks, manager.clone(), warm_up).await;
     let manager = manager.clone();

@@ -5,8 +5,12 @@ use std::time::Duration;
 
 use d7y_chassis::config::{ApplicationConfig, OriginBudgetConfig, check_value};
 use d7y_chassis::{ByteSize, Fault, HumanDuration, LogConfig, Validate};
+use schemars::JsonSchema;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use crate::rest::SchemaFault;
 
 /// As the peer has it.
 const LEAST_STORE_BYTES: u64 = 1 << 20;
@@ -29,11 +33,11 @@ const PEER: &[Setting] = &[
     ("store.scrub.rate", scrub_rate),
     ("store.scrub.interval", scrub_interval),
     ("shedding.delay", duration),
-    (APPLICATIONS, check_value::<Vec<ApplicationConfig>>),
-    ("proxy.block", check_value::<Patterns>),
+    (APPLICATIONS, check_list::<Vec<ApplicationConfig>>),
+    ("proxy.block", check_list::<Patterns>),
 ];
 const SCHEDULER: &[Setting] =
-    &[("log.level", log_level), ("originBudgets", check_value::<Vec<OriginBudgetConfig>>)];
+    &[("log.level", log_level), ("originBudgets", check_list::<Vec<OriginBudgetConfig>>)];
 
 /// Whose configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,8 +94,17 @@ pub(crate) fn parse(
     Ok(parsed)
 }
 
+/// As [`check_value`], but a value of the wrong shape is explained from its schema and not by the parser.
+fn check_list<T: DeserializeOwned + Validate + JsonSchema>(text: &str) -> Result<(), String> {
+    check_value::<T>(text).map_err(|problem| {
+        let options = serde_saphyr::options! { strict_booleans: true };
+        let value: Option<Value> = serde_saphyr::from_str_with_options(text, options).ok();
+        value.and_then(|value| SchemaFault::of::<T>(&value, "value")).map_or(problem, |fault| fault.message)
+    })
+}
+
 /// Regular expressions.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 struct Patterns(Vec<String>);
 
 impl Validate for Patterns {

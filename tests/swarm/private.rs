@@ -192,6 +192,19 @@ async fn without_narrow_tokens_the_manager_makes_the_requests_of_peers_that_have
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stored_login_is_enough_for_basic_authentication() {
+    let registry = FakeRegistry::start_with(Access::Basic("robot", PASSWORD), Ending::Orderly).await;
+    let ((name, layers), site) = (image(&registry), Site::new().await);
+    let (_seed, one) = (site.join("seed", Role::Seed).await, site.join("one", Role::Node).await);
+    let stored = json!({ "registry": registry.host(), "username": "robot", "password": PASSWORD });
+    site.ask("POST", "/api/v1/registry-credentials", &stored).await;
+    site.assert_ends(site.preheat_with(&name, "all-peers", json!({})).await, "SUCCESS").await;
+    for (reference, layer) in &layers {
+        one.assert_reads(reference, layer).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_narrow_tokens_the_mirror_keeps_its_clients_token_from_the_seed() {
     let registry = FakeRegistry::start_with(UNSCOPED, Ending::Orderly).await;
     let blob = registry.add_blob("team/app", content(300_000));

@@ -126,6 +126,8 @@ manager_database() {
         ' || fail "$list differ from $(cat "$expected/$list.json")"
     done
     login='ann:test-only ann' api GET clusters
+    expect 'the ready role' jobs "$(api GET roles | jq -r '.[] | select(.name == "preheater").permissions[]')"
+    [ "$release" != ddf72d72 ] || expect "the login's scopes" 'jobs all-jobs' "$(jq -r '.[0].scopes | join(" ")' logs/personal-access-tokens.json)"
     if login='bob:test-only bob' api GET clusters; then fail 'a disabled user logged in'; fi
     token=$(jq -er .token "$expected/revoked-token.json")
     expect 'a revoked token' 401 "$(curl -so /dev/null -w '%{http_code}' -H "Authorization: Bearer $token" 127.0.0.1:8080/api/v1/jobs)"

@@ -35,13 +35,16 @@ export type LiveCluster = {
   id: number;
   name: string;
   schedulers: { name: string; address: string; version: string }[];
-  seeds: Sum;
-  nodes: Sum;
+  unknown: string | null;
+  seeds: Sum | null;
+  nodes: Sum | null;
   zones: Zone[];
   offline: number;
   problems: Problem[];
   problem_count: number;
 };
+/** A cluster whose `unknown` is null. */
+export type CountedCluster = LiveCluster & { seeds: Sum; nodes: Sum };
 export type Overview = { version: string; problems: Problem[]; clusters: LiveCluster[]; cold_start_bounds_ms: number[] };
 export type Daemons = "peer_cluster_config" | "scheduler_cluster_config";
 export type Cluster = {
@@ -76,7 +79,7 @@ export type Peer = {
   is_seed: boolean;
   address: string;
   zone: string;
-  per_second: Traffic;
+  per_second: Traffic | null;
   problems: Problem[];
   vitals: {
     version: string;
@@ -99,6 +102,7 @@ export type Task = Tenure & {
   bytes: number;
   pieces: number;
   pieces_present: number;
+  kept_bytes: number | null;
   strip: number[];
   traffic: Traffic | null;
 };
@@ -106,7 +110,8 @@ export type Inspected = Peer & {
   silent: string | null;
   parents: string[];
   tasks: Task[];
-  task_count: number;
+  task_count: number | null;
+  other_bytes: number | null;
   starts: Start[] | null;
   doctor: { at: string; checks: Finding[] } | null;
 };
@@ -129,12 +134,19 @@ export type Start = {
 };
 
 export type Layer = { task: string; digest: string; size: number; name?: string | null; tracked?: boolean };
-export type Image = { name: string; manifest: string; layers: Layer[] };
+export type Image = {
+  name: string;
+  manifest: string;
+  digest: string;
+  moved_from: string | null;
+  preheat_job_id: number | null;
+  layers: Layer[];
+};
 export type Holders = {
   holders: { cluster_id: number; name: string; is_seed: boolean; complete: number[]; partial: number[] }[];
-  count: number;
-  whole: number;
-  copies: number[];
+  count: number | null;
+  whole: number | null;
+  copies: (number | null)[];
   silent: string[];
   tenures: (Tenure & { cluster_id: number; peer: string })[];
 };
@@ -145,11 +157,18 @@ export type Placement = {
   state: "waiting" | "fetching" | "done" | "failed";
   bytes_done: number;
   bytes_total: number;
+  share: number;
   error: string;
 };
 export type Job = {
   id: number;
+  user_id: number;
   state: "PENDING" | "SUCCESS" | "FAILURE";
+  outcome: "running" | "done" | "partial" | "failed" | "stopped";
+  missed_peers: number;
+  duration_ms: number;
+  bio: string;
+  manifest: string | null;
   note: string;
   created_at: string;
   updated_at: string;
@@ -168,7 +187,10 @@ export type Job = {
   platforms: { platform: string | null; manifest: string; first_layer: number; layer_count: number }[];
   holders: { seeds: number; nodes: number } | null;
   scheduler_clusters: { id: number }[];
-  progress?: { layers: Layer[]; placements: Placement[]; missed: Missed[] };
+  progress?: { layers: Layer[]; placements: Placement[]; missed: Missed[] } & Record<
+    "bytes_done" | "bytes_total" | "bytes_per_second" | "seconds_left",
+    number | null
+  >;
 };
 export type Missed = { scheduler_cluster_id: number; peer: string; offline_since: string | null; reason: string | null };
 export type Preheated = {
@@ -176,9 +198,12 @@ export type Preheated = {
   platform: string;
   cluster: string;
   job_id: number;
+  user_id: number;
+  manifest: string;
   preheated_at: string;
-  whole: number;
-  partial: number;
+  whole: number | null;
+  partial: number | null;
+  holders: string[];
   silent: string | null;
 };
 
@@ -214,8 +239,10 @@ export type Token = {
   created_at: string;
 };
 export type Session = { id: number; address: string; created_at: string; expired_at: string };
-export type Credential = { id: number; registry: string; updated_at: string };
+export type Credential = { id: number; registry: string; username: string | null; updated_at: string };
 export type Audit = {
+  action: string;
+  target: string | null;
   id: number;
   created_at: string;
   actor: string;

@@ -207,8 +207,9 @@ async function inABrowser() {
   corp.people.c.groups = ["crew"];
   await signIn("c");
   await page.goto("/console/");
-  await page.getByRole("heading", { name: "Preheats" }).waitFor();
-  assert.deepEqual(await page.getByRole("navigation").getByRole("link").allInnerTexts(), ["Preheats", "Tokens", "Account"]);
+  await page.getByRole("heading", { name: "Images and models" }).waitFor();
+  const links = await page.getByRole("navigation").getByRole("link").allInnerTexts();
+  assert.deepEqual(links, ["Images and models", "Preheats", "Tokens", "Account"]);
   await browser.close();
 }
 

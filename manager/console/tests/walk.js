@@ -167,9 +167,9 @@ async function retryAndSchedule() {
   await begin(image.replace(/[^/]*$/, "absent:1"), "count");
   await press("Start");
   await see("1 of the nodes");
-  await press("Retry the failed ones");
+  await press("Retry");
   const failed = page.url();
-  await press("Retry the failed ones", dialog);
+  await press("Retry", dialog);
   await page.waitForURL((url) => url.href !== failed);
   await begin("registry.example/nightly:1", "all_peers");
   await page.getByLabel("Node selector").fill("accelerator in (a, b)");

@@ -58,7 +58,7 @@ impl Scope {
     pub(crate) fn advice_without_peers(self) -> &'static str {
         match self {
             Self::SingleSeed | Self::AllSeeds | Self::Seeds(_) => {
-                "no seed peer is connected; start d7y-peer with role: seed, or preheat with --scope all-peers"
+                "no seed peer is connected; start d7y-peer with role: seed, or preheat with the scope all-peers"
             }
             Self::AllPeers => "no peer is connected; start d7y-peer on the nodes, and check its scheduler",
             Self::Share(_) | Self::Nodes(_) => {

@@ -75,7 +75,7 @@ pub enum DbError {
     Revoked,
     #[error("no other user has full permissions; create another root user first")]
     LastRoot,
-    #[error("there is no such role; `d7y role ls` lists the roles")]
+    #[error("there is no such role; choose one from the list of roles")]
     NoRole,
     #[error("{0} still has this role; assign another role first")]
     RoleInUse(String),

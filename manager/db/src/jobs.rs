@@ -215,16 +215,24 @@ impl Database {
     }
 
     /// Removes jobs that ended before `horizon` of that clock, and the oldest ended ones beyond the newest `most`, with all that
-    /// belongs to them. Some at a time; returns how many.
-    pub async fn prune_jobs(&self, horizon: Timestamp, most: u64) -> Result<u64, DbError> {
-        let ended = || Entity::find().filter(Column::State.ne(State::Pending)).order_by_desc(Column::Id);
+    /// belongs to them. Some at a time; returns how many. Jobs with a pin that were created since `pinned_since` stay.
+    pub async fn prune_jobs(
+        &self,
+        horizon: Timestamp,
+        most: u64,
+        pinned_since: Timestamp,
+    ) -> Result<u64, DbError> {
+        let spared = self.pinning_jobs(pinned_since).await?;
+        let prunable = Entity::find().filter(Column::Id.is_not_in(spared));
+        let prunable = prunable.filter(Column::State.ne(State::Pending));
+        let ended = || prunable.clone().order_by_desc(Column::Id);
         let ids = |rows: Vec<Model>| rows.into_iter().map(|row| row.id);
         let old = ended().filter(Column::LeaseUntil.lt(horizon.0)).limit(PRUNED_AT_ONCE);
         let old = old.all(&self.connection).await?;
         let beyond = ended().offset(most).limit(PRUNED_AT_ONCE).all(&self.connection).await?;
         let mut gone: BTreeSet<i64> = ids(old).chain(ids(beyond)).collect();
         if placement::Entity::find().count(&self.connection).await? > MOST_PLACEMENTS {
-            let oldest = Entity::find().filter(Column::State.ne(State::Pending)).order_by_asc(Column::Id);
+            let oldest = prunable.clone().order_by_asc(Column::Id);
             gone.extend(ids(oldest.limit(LARGE_AT_ONCE).all(&self.connection).await?));
         }
         let mut removed = 0;

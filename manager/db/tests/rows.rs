@@ -159,7 +159,7 @@ async fn ended_jobs_grow_no_older_than_time_goes() {
             db.end_job(job, JobState::Success, "", (T, ended)).await.unwrap();
         }
         let now = db.join_clock(wall).await.unwrap().plus(running);
-        db.prune_jobs(now.minus(keep_for), 100).await.unwrap();
+        db.prune_jobs(now.minus(keep_for), 100, now).await.unwrap();
         assert_eq!(db.count_jobs().await.unwrap()["success"], left, "{now:?}");
     }
 }
@@ -283,11 +283,11 @@ async fn ended_jobs_go_when_they_are_old_or_too_many() {
         let (rows, _) = db.jobs(None, &d7y_manager_db::Selection::page(1, 100)).await.unwrap();
         rows.into_iter().rev().map(|row| row.id - jobs[0]).collect::<Vec<_>>()
     };
-    assert_eq!(db.prune_jobs(T, 100).await.unwrap(), 0);
-    assert_eq!(db.prune_jobs(at(15), 100).await.unwrap(), 1);
+    assert_eq!(db.prune_jobs(T, 100, T).await.unwrap(), 0);
+    assert_eq!(db.prune_jobs(at(15), 100, T).await.unwrap(), 1);
     assert_eq!(left().await, [1, 2, 3, 4, 5]);
     assert!(db.placements(jobs[0]).await.unwrap().is_empty(), "its rows go with it");
-    assert_eq!(db.prune_jobs(T, 2).await.unwrap(), 2);
+    assert_eq!(db.prune_jobs(T, 2, T).await.unwrap(), 2);
     assert_eq!(left().await, [1, 4, 5], "the newest stay, and what is pending");
 }
 

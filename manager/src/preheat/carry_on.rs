@@ -17,6 +17,7 @@ use super::ending::Ending;
 use super::fleet::Fleet;
 use super::order::Terms;
 use super::place::Schedulers;
+use super::request::MAX_PIN;
 use crate::channels::log_failure;
 use crate::manager::Manager;
 use crate::metrics::{ByKind, ByState};
@@ -98,7 +99,8 @@ impl CarryOn {
         let jobs = &self.manager.config.jobs;
         loop {
             let horizon = self.manager.clock.steady().minus(jobs.keep_for.get());
-            match self.manager.db.prune_jobs(horizon, jobs.keep_most.get().into()).await {
+            let pinned_since = self.manager.clock.wall().minus(MAX_PIN);
+            match self.manager.db.prune_jobs(horizon, jobs.keep_most.get().into(), pinned_since).await {
                 Ok(0) => {}
                 Ok(jobs) => tracing::info!(jobs, "removed old preheat jobs from the database"),
                 Err(error) => log_failure("cannot remove old preheat jobs from the database", &error),

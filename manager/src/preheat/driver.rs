@@ -198,6 +198,7 @@ impl<'a> Driver<'a> {
                     None => Prepared::Waits("the registry has not answered yet".to_owned()),
                 };
                 drop(preparing);
+                let prepared = run.check_owners(&site.manager, prepared).await?;
                 match prepared {
                     Prepared::Ready => {
                         if timeout(SLOW_REGISTRY, all_prepared.closed()).await.is_err() {

@@ -21,10 +21,12 @@ mod known_documents;
 mod node_logins;
 mod nodes;
 mod order;
+mod ownership;
 pub(crate) mod pending_pods;
 mod place;
 mod placed;
 mod pod_models;
+mod progress;
 mod recent_failures;
 mod request;
 mod resolve;
@@ -42,9 +44,10 @@ pub(crate) use order::{
     CANCELLED, DEFAULT_TIMEOUT, Keyring, MAX_TIMEOUT, NEWEST_JOBS, OUT_OF_TIME, REMOVAL, Terms, Unwished,
     Wish, is_removal, unknown_cluster,
 };
+pub(crate) use progress::{Bytes, share};
 pub(crate) use recent_failures::RecentFailures;
 pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, RequestPart, pin_end};
-pub(crate) use resolve::Reader;
+pub(crate) use resolve::{Reader, origin_login};
 pub(crate) use schedules::{MAX_CRON_BYTES, next_time};
 pub(crate) use tags::fits;
 pub(crate) use warm_up::{WarmUpList, WarmUps};

@@ -48,6 +48,9 @@ pub(crate) struct Terms {
     pub resolution: Resolution,
     #[serde(default)]
     pub keep_seconds: u32,
+    /// Set for a removal or a pin of a caller without `all-jobs`. See `ownership`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_own_only: bool,
     /// Recorded when the job ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders: Option<Holders>,
@@ -106,6 +109,7 @@ pub(crate) struct Wish {
     pub is_removal: bool,
     /// False for pushes, schedules and pods. Their content would fill the caches, so that a preheat before a rollout no longer fits.
     pub is_kept: bool,
+    pub is_own_only: bool,
     pub waiting_pod: Option<Value>,
 }
 
@@ -197,6 +201,7 @@ impl Manager {
             resolution,
             keep_seconds,
             waiting_pod: wish.waiting_pod,
+            is_own_only: wish.is_own_only,
             ..Terms::default()
         };
         Ok(NewJob {
@@ -328,9 +333,7 @@ impl Manager {
 pub(super) fn switched_off(cluster: &cluster::Model) -> Option<String> {
     let switches = [("preheats", cluster.preheats), ("schedule", cluster.schedule)];
     let ((switch, _), name) = (switches.into_iter().find(|(_, is_on)| !is_on)?, &cluster.name);
-    Some(format!(
-        "the switch `{switch}` of cluster {name} is off; `d7y cluster set {name} --{switch} true` turns it on"
-    ))
+    Some(format!("the switch `{switch}` of cluster {name} is off; turn it on in the cluster's settings"))
 }
 
 fn find(known: &[cluster::Model], id: i64) -> Result<&cluster::Model, Unwished> {
@@ -356,7 +359,7 @@ fn named(peers: &[peer::Model], words: &[String]) -> Result<Vec<(i64, String)>, 
         chosen.extend(fitting.map(|(peer, _)| (peer.cluster_id, peer.name.clone())));
         if chosen.len() == before {
             return Err(Unwished::Unknown(format!(
-                "no peer with the address or name {word} is connected in these clusters; `d7y peer ls` lists the connected peers, and `d7y peer offline` the others"
+                "no peer with the address or name {word} is connected in these clusters; look for it in the lists of connected and offline peers"
             )));
         }
     }

@@ -20,7 +20,7 @@ const MAX_REQUEST_ID_BYTES: usize = 64;
 /// The size of a pod in JSON. With the other arguments, it fits into a `TEXT` column of MySQL.
 const MAX_POD_BYTES: usize = 16 << 10;
 /// A forgotten pin must not take cache space for ever.
-const MAX_PIN: Duration = Duration::from_secs(30 * 24 * 3600);
+pub(super) const MAX_PIN: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The content to preheat and the target peers. Contains no credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

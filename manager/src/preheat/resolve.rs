@@ -115,7 +115,7 @@ impl Manager {
         let mut logins = Vec::new();
         for owner in owners {
             match self.db.credential(&self.vault, &registry, &[owner]).await {
-                Ok(login) => logins.extend(login.as_ref().map(shown)),
+                Ok(login) => logins.extend(login.as_ref().map(origin_login)),
                 Err(DbError::Vault(_)) if !logins.is_empty() => {}
                 Err(error) => return Err(ResolveError::Credential(error)),
             }
@@ -162,7 +162,7 @@ where
     Err(ImageError::Origin(refusal.expect("there is at least one origin")).into())
 }
 
-fn shown(login: &RegistryLogin) -> Login {
+pub(crate) fn origin_login(login: &RegistryLogin) -> Login {
     match login.expose().clone() {
         // Docker's credential helpers and `d7y preheat` mark an identity token with this user name.
         ExposedLogin::Password { username, password } if username == "<token>" => {
@@ -188,6 +188,6 @@ mod tests {
 
     #[test]
     fn an_identity_token_comes_under_a_reserved_user_name() {
-        assert_eq!(shown(&RegistryLogin::password("<token>", "t")), Login::IdentityToken("t".into()));
+        assert_eq!(origin_login(&RegistryLogin::password("<token>", "t")), Login::IdentityToken("t".into()));
     }
 }

@@ -53,6 +53,8 @@ pub(super) struct Run {
     stalled: HashMap<PeerKey, Instant>,
     /// See [`JobContent::mismatch`].
     mismatch: Option<String>,
+    /// The number of variants that [`Run::check_owners`] has accepted.
+    checked_variants: usize,
     /// The first and the last time of the registry's failures in a row, with the last one's sentence.
     registry_failure: Option<(Instant, Instant, String)>,
 }
@@ -96,6 +98,7 @@ impl Run {
             stalled,
             mismatch,
             registry_failure,
+            checked_variants: 0,
         }))
     }
 
@@ -204,7 +207,7 @@ impl Run {
         // A seed gets the platforms that the image has.
         if let Some(why) = lacking.first().filter(|_| lacking.len() == variants.len()) {
             return Progress::Failed(format!(
-                "{why}; choose other nodes with --selector, or name a --platform"
+                "{why}; choose other nodes with a selector, or name a platform"
             ));
         }
         match self.placed.progress(peer) {

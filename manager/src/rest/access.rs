@@ -246,6 +246,7 @@ impl Guard {
         let caller = Caller::of(&self.app, request.headers(), address).await?;
         let record =
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
+        let record = record.named_by(&mut request).await;
         let is_beyond_role = caller.is_pipeline() && !is_of_preheat(&request);
         let may =
             !is_beyond_role && (caller.rights.have(self.permission) || caller.revokes_own_token(&request));

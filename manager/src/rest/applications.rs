@@ -211,7 +211,7 @@ impl ApplicationView {
 }
 
 /// The setting was checked when it was set, in JSON or in YAML.
-fn entries(cluster: &cluster::Model) -> Result<Vec<ApplicationConfig>, ApiError> {
+pub(super) fn entries(cluster: &cluster::Model) -> Result<Vec<ApplicationConfig>, ApiError> {
     let Some(text) = cluster.peer_settings().remove(APPLICATIONS) else { return Ok(Vec::new()) };
     let options = serde_saphyr::options! { strict_booleans: true };
     let value = serde_saphyr::from_str_with_options(&text, options).map_err(|error| internal(&error))?;

@@ -29,6 +29,7 @@ use crate::preheat::origin_login;
 const TEST_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct NewCredential {
     /// The registry's `host` or `host:port`, as it appears in image names.
     registry: String,

@@ -201,7 +201,7 @@ impl JobRequest {
             && self.request.is_none()
         {
             return Err(ApiError::bad(
-                "a minimum share needs more than a single seed; add --scope all-peers",
+                "a minimum share needs more than a single seed; use the scope all-peers",
             ));
         }
         let request = self.request.clone().map(RequestPart::checked).transpose().map_err(ApiError::bad)?;
@@ -333,7 +333,7 @@ pub(super) async fn find(app: &App, caller: &Caller, id: i64) -> Result<job::Mod
 }
 
 pub(super) fn made(job: &job::Model) -> Extension<Change> {
-    audit::made(json!({ "id": job.id, "args": Terms::of(job).map(|terms| terms.args) }))
+    audit::made(json!({ "id": job.id, "type": job.kind, "args": Terms::of(job).map(|terms| terms.args) }))
 }
 
 pub(super) fn bio(text: String) -> Result<String, ApiError> {

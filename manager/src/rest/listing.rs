@@ -23,6 +23,8 @@ pub(super) trait Listed: Serialize + JsonSchema {
     const FIELDS: &'static [&'static str];
     /// Fields by which they are only sorted; the last columns.
     const TIMES: &'static [&'static str] = &["created_at"];
+    /// The columns of `d7y NOUN ls`, if they differ from the fields above.
+    const COLUMNS: &'static [&'static str] = &[];
 }
 
 /// The rows that a request asks for.
@@ -132,6 +134,7 @@ impl<T: Listed> Input for Listing<T> {
             json!({ "type": "string", "enum": orders }),
         );
         PageQuery::describe(operation);
-        operation.object["x-columns"] = json!(columns);
+        operation.object["x-columns"] =
+            if T::COLUMNS.is_empty() { json!(columns) } else { json!(T::COLUMNS) };
     }
 }

@@ -93,6 +93,8 @@ pub(super) struct Inspected {
     /// The 500 most recently used tasks.
     tasks: Vec<Task>,
     task_count: Option<u64>,
+    /// Bytes of the cache that `tasks` does not account for: unfinished downloads, small files, traces and unlisted tasks.
+    other_bytes: Option<u64>,
     // Not taken apart here: it is the peer's word, and could take many times its size.
     /// Its recent container starts, as `d7y why -o json` prints them. Null if no snapshotter responds.
     #[schemars(with = "Value")]
@@ -324,6 +326,7 @@ pub(super) async fn peer(
         silent,
         parents: parents.map(|(parent, _)| parent.name.clone()).collect(),
         tasks: report.tasks,
+        other_bytes: report.other_bytes,
         starts: RawValue::from_string(report.starts).ok(),
         doctor: RawValue::from_string(report.doctor).ok(),
     }))

@@ -11,6 +11,7 @@ mod body;
 mod clusters;
 mod console;
 mod credentials;
+mod dependents;
 mod document;
 mod error;
 mod events;
@@ -25,7 +26,9 @@ mod login;
 mod members;
 mod offline;
 mod openapi;
+mod other_keys;
 mod pages;
+mod parameters;
 mod preheated;
 mod preheats;
 mod preview;
@@ -56,6 +59,7 @@ use crate::auth::permission::Resource::{
     Tasks, Tokens, Users,
 };
 use crate::manager::Manager;
+pub(crate) use body::Fault as SchemaFault;
 #[cfg(feature = "fuzzing")]
 pub(crate) use jobs::exercise as exercise_job;
 use routes::Routes;
@@ -91,6 +95,9 @@ fn of_clusters(routes: Routes) -> Routes {
         .get("/{id}", clusters::get, "get", "Show a cluster")
         .patch("/{id}", clusters::change, "set", "Change a cluster; its daemons apply that without a restart")
         .delete("/{id}", clusters::delete, "rm", "Delete a cluster that has no scheduler and no seed peer")
+        .of("cluster", "/api/v1/clusters", Write(Clusters))
+        .get("/{id}/dependents", clusters::dependents, "dependents", "List what is deleted with a cluster")
+        .recorded_by_handler()
         .of("cluster", "/api/v1", Clusters)
         .get("/cluster-keys", clusters::keys, "keys", "List the keys that can be set for a cluster's daemons")
         .get("/cluster-scores", clusters::explain, "explain", "Show which cluster a node is sent to, and why")
@@ -113,6 +120,7 @@ fn of_clusters(routes: Routes) -> Routes {
         .get("", credentials::list, "ls", "List the registries for which preheats have a login")
         .post("", credentials::keep, "create", "Store a registry login for preheats, or replace it")
         .delete("/{id}", credentials::delete, "rm", "Delete a stored registry login")
+        .post("/{id}/test", credentials::test, "test", "Test a stored login at its registry")
 }
 
 fn of_jobs(routes: Routes) -> Routes {
@@ -122,11 +130,11 @@ fn of_jobs(routes: Routes) -> Routes {
         .post("", jobs::create, "create", "Start a preheat, or a removal")
         .get("/{id}", jobs::get, "get", "Show a job with its progress")
         .delete("/{id}", jobs::end, "cancel", "Cancel a job; peers keep what they have downloaded")
-        .post("/{id}/retry", jobs::retry, "retry", "Start a job for the peers that this failed job missed")
+        .post("/{id}/retry", jobs::retry, "retry", "Retry a job: start another for the peers that it missed")
         .of("job", "/api/v1/preheated", Jobs)
         .get("", preheated::list, "stat", "List what was preheated, and which peers have it now")
         .of("preheat", "/api/v1/preheat-settings", Jobs)
-        .get("", preview::settings, "settings", "Show the settings that a client needs to preheat files")
+        .get("", preview::settings, "settings", "Show the clusters and settings that a preheat can use")
         .of("preheat", "/api/v1/preheat-nodes", Read(Jobs))
         .post("", preview::nodes, "nodes", "List the nodes that preheats for these workloads would be for")
         .of("schedule", "/api/v1/schedules", Jobs)
@@ -147,8 +155,12 @@ fn of_people(routes: Routes) -> Routes {
         .post("", users::create, "create", "Create a user")
         .get("/{id}", users::get, "get", "Show a user")
         .patch("/{id}", users::change, "set", "Change a user")
-        .delete("/{id}", users::delete, "rm", "Delete a user with its tokens and sessions")
+        .delete("/{id}", users::delete, "rm", "Delete a user with its tokens, sessions and schedules")
         .get("/{id}/sessions", sessions::of_user, "sessions", "List a user's sessions of the console")
+        .post("/{id}/password", users::generate_password, "reset-password", "Reset another user's password")
+        .of("user", "/api/v1/users", Write(Users))
+        .get("/{id}/dependents", users::dependents, "dependents", "List what is deleted with a user")
+        .recorded_by_handler()
         .of("user", "/api/v1", Own(Users))
         .post("/users/{id}/reset_password", users::reset_password, "password", "Change your own password")
         .get("/user", users::own, "me", "Show your own user and permissions")
@@ -157,6 +169,12 @@ fn of_people(routes: Routes) -> Routes {
         .of("token", "/api/v1/personal-access-tokens", Own(Tokens))
         .post("", tokens::create, "create", "Create a personal access token; it is shown once")
         .delete("/{id}", tokens::delete, "rm", "Revoke a token, and the tokens that were created with it")
+        .get(
+            "/{id}/dependents",
+            tokens::dependents,
+            "dependents",
+            "List the tokens that are revoked with one",
+        )
         .of("token", "/api/v1/user/personal-access-tokens", Own(Tokens))
         .get("", tokens::own, "mine", "List your own tokens")
         .of("console", "/api/v1/sessions", Open)
@@ -183,6 +201,9 @@ fn of_signing_in(routes: Routes) -> Routes {
         .get("/{id}", providers::get, "get", "Show a provider with its mappings")
         .patch("/{id}", providers::change, "set", "Change a provider")
         .delete("/{id}", providers::delete, "rm", "Delete a provider with its users and their tokens")
+        .of("oidc-provider", "/api/v1/oidc-providers", Write(Providers))
+        .get("/{id}/dependents", providers::dependents, "dependents", "List what is deleted with a provider")
+        .recorded_by_handler()
         .of("console", "/api/v1/sign-in", Open)
         .get("", single_sign_on::ways, "ways", "Show the names of the providers")
         .post("/begin", single_sign_on::begin, "begin", "Get the URL for a browser's sign-in with a provider")
@@ -201,7 +222,7 @@ fn of_what_goes_on(routes: Routes) -> Routes {
         .get("/peers/{id}/{name}", live::peer, "peer", "Show a peer's tasks and recent container starts")
         .get("/holders", live::holders, "holders", "Show which peers have these layers or files")
         .of("console", "/api/v1/live/events", Own(Users))
-        .get("", events::listen, "events", "Stream the names of data to reload: survey, jobs or everything")
+        .get("", events::listen, "events", "Stream the data to reload: survey, jobs, audits or everything")
         .of("host", "/api/v1/hosts", Hosts)
         .get("", hosts::list, "ls", "List the hosts that have joined with a token")
         .delete("/{name}", hosts::revoke, "rm", "Revoke a host: all daemons refuse it from now on")

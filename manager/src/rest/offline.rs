@@ -86,8 +86,9 @@ pub(super) async fn forget(State(app): State<App>, Path(name): Path<String>) -> 
     let mut peers = app.offline_peers().await?;
     peers.retain(|peer| peer.name == name);
     let first = peers.first().map(OfflinePeer::from);
-    let first = first
-        .ok_or_else(|| ApiError::not_found("no offline peer has this name; `d7y peer offline` lists them"))?;
+    let first = first.ok_or_else(|| {
+        ApiError::not_found("no offline peer has this name; it may have reconnected, or been forgotten")
+    })?;
     for peer in &peers {
         app.db.forget_offline(app.horizon(), peer).await?;
     }

@@ -19,6 +19,6 @@ impl OtherKeys {
         let unknown = self.0.keys().find(|key| !ignored.split_whitespace().any(|word| word == key.as_str()));
         let Some(key) = unknown.map(|key| format!("{prefix}{key:.64}")) else { return Ok(()) };
         let message = format!("the request has the unknown key {key:?}; correct or remove it");
-        Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, message))
+        Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, message).about(&key))
     }
 }

@@ -37,6 +37,7 @@ struct PreheatCluster {
 
 /// Workloads whose nodes are wanted.
 #[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct NodesRequest {
     /// Names of the clusters. Default: as for a job.
     #[serde(default)]
@@ -47,6 +48,7 @@ pub(super) struct NodesRequest {
 
 /// The arguments by which a job chooses its nodes. Each has the same meaning as there.
 #[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 struct Workload {
     selector: Option<String>,
     pod: Option<Pod>,

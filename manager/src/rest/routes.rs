@@ -9,6 +9,7 @@ use http::Method;
 use super::access::{Guard, Recorder, guard};
 use super::error::{ApiError, as_problem};
 use super::openapi::{Operation, Signature};
+use super::parameters;
 use crate::auth::permission::{Permission, Resource};
 use crate::manager::App;
 
@@ -111,7 +112,9 @@ impl Routes {
         };
         let mut router = Router::new();
         for route in self.operations {
-            router = router.route(&route.path, guarded(route.handler, route.permission, route.recorder));
+            let check = from_fn_with_state((route.path.clone(), route.method), parameters::check);
+            let handler = guarded(route.handler.route_layer(check), route.permission, route.recorder);
+            router = router.route(&route.path, handler);
         }
         for (path, handler) in self.pages {
             router = router.route(path, guarded(handler, Permission::Open, Recorder::Nobody));

@@ -198,7 +198,9 @@ pub(super) async fn change(
         bio: bio.unwrap_or(row.bio),
         ..row
     };
-    let after = app.db.change_schedule(id, version.seen(&row, &before)?, change).await?;
+    version.seen(&row, &before)?;
+    // `cron` and `next_at` come from this row, so they would undo a change that was made meanwhile.
+    let after = app.db.change_schedule(id, Some(&row), change).await?;
     let after = ScheduleView::of(&app, &after.ok_or_else(|| ApiError::missing("schedule", id))?).await?;
     Ok((audit::changed(before, &after), Tagged(after)))
 }

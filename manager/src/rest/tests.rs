@@ -1,19 +1,27 @@
+mod administration;
 mod applications;
+mod audit_names;
 mod bundle;
 mod clusters;
 mod contract;
 mod follow;
 mod jobs;
 mod joining;
+mod lookups;
 mod offline;
 mod outage;
+mod outcomes;
+mod owners;
 mod pending_pods;
 mod people;
 mod permissions;
+mod refusals;
+mod registries;
 mod sessions;
 mod streams;
 mod surveys;
 mod tokens;
+mod unknown;
 mod upgrade;
 
 use std::time::Duration;
@@ -274,8 +282,8 @@ async fn cve_2026_49254_credentials_go_in_and_never_come_out() {
     api.expect(200, "POST registry-credentials", &root, new).await;
     let listed = api.get("registry-credentials", &root).await;
     assert_eq!(listed[0]["registry"], "registry.example:5000");
-    assert!(!listed.to_string().contains("robot") && !listed.to_string().contains("hunter2"));
-    for registry in ["", "https://registry.example", "registry.example/app"] {
+    assert!(listed[0]["username"] == "robot" && !listed.to_string().contains("hunter2"));
+    for registry in ["", "ftp://registry.example", "registry.example/app"] {
         let bad = json!({ "registry": registry, "username": "robot", "password": "x" });
         api.expect(400, "POST registry-credentials", &root, bad).await;
     }
@@ -343,7 +351,7 @@ async fn nobody_gives_more_than_they_have() {
         (&["users"], change(2, json!({ "state": "enable" })), 403),
         (&all_of_a_guest, change(2, json!({ "state": "enable" })), 200),
         (&all_of_a_guest, change(1, json!({ "state": "enable" })), 403),
-        (&["users"], change(2, json!({ "state": "disable" })), 200),
+        (&["users"], change(2, json!({ "state": "disable" })), 403),
         (&[], make("root"), 409),
     ];
     for (scopes, (request, body), expected) in table {

@@ -159,6 +159,18 @@ async fn a_directory_checks_the_names_that_nobody_has_here_and_its_groups_give_t
 }
 
 #[tokio::test]
+async fn changed_mappings_apply_at_the_restart_without_a_sign_in() {
+    let Some(slapd) = Slapd::start().await else { return };
+    let (directory, mut ldap) = (tempfile::tempdir().unwrap(), slapd.config());
+    let manager = Manager::start_with(directory.path(), |config| config.ldap = ldap.clone()).await;
+    let ann = log_in(&manager, "ann", "sesame").await.1;
+    manager.stop().await;
+    ldap.mappings[0].clusters = Some(Vec::new());
+    let manager = Manager::start_with(directory.path(), |config| config.ldap = ldap).await;
+    assert_eq!(manager.get(&format!("/api/v1/users/{}", ann["id"])).await["clusters"], json!([]));
+}
+
+#[tokio::test]
 async fn a_directory_is_believed_by_its_certificate_and_guessing_is_throttled() {
     let Some(slapd) = Slapd::start().await else { return };
     let (ldaps, ca_file) =

@@ -17,7 +17,8 @@ async fn note_of(manager: &Manager, url: &str, more: Value) -> String {
     let mut args = json!({ "type": "image", "url": url, "scope": "all-peers" });
     args.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
     let path = manager.preheat(args).await;
-    let ended = manager.wait(&path, |job| job["note"] != "" || job["state"] != "PENDING").await;
+    let has_cause = |job: &Value| job["note"] != "" && job["note"] != "waiting for the registry to answer";
+    let ended = manager.wait(&path, |job| has_cause(job) || job["state"] != "PENDING").await;
     ended["note"].as_str().unwrap().to_owned()
 }
 

@@ -6,8 +6,8 @@ use d7y_types::{PackId, is_address};
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, ONE_CONNECTION, OTHER_ZONE,
-    QUEUED, SUPPLIED, TICKETS, WireError,
+    Coding, DOWNLOADED, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, ONE_CONNECTION,
+    OTHER_ZONE, QUEUED, SUPPLIED, TICKETS, WireError,
 };
 use crate::compression::Chooser;
 use crate::haves::decode_runs;
@@ -233,6 +233,9 @@ impl OpenAnswers {
             }
             Kind::Working if header.number == SUPPLIED => Ok(Some(Opened::Supplied)),
             Kind::Working if header.number == QUEUED => Ok(Some(Opened::Queued)),
+            Kind::Working if header.number == DOWNLOADED => {
+                Ok(Some(Opened::Downloaded { kib: header.stream }))
+            }
             Kind::Working if header.number == OTHER_ZONE => Ok(Some(Opened::OtherZone)),
             Kind::Working if header.number == ONE_CONNECTION => Ok(Some(Opened::OneConnection)),
             Kind::Working => Ok(Some(Opened::Working)),

@@ -28,6 +28,8 @@ pub(crate) const WIDTH: u32 = 3;
 pub(crate) const ONE_CONNECTION: u32 = 4;
 /// The same for [`Queued`](crate::Opening::Queued).
 pub(crate) const QUEUED: u32 = 5;
+/// The number of a Working frame that has the KiB of [`Downloaded`](crate::Opening::Downloaded) in the place of the stream.
+pub(crate) const DOWNLOADED: u32 = 6;
 
 /// The stream of a server's Hello that asks for tickets, and of a Failed for want of one. Peers that know none do not look there.
 pub(crate) const TICKETS: u32 = 1;

@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::codec::{
-    Header, Kind, MAX_MESSAGE_BYTES, ONE_CONNECTION, OTHER_ZONE, PART_BYTES, QUEUED, SUPPLIED, TICKETS,
-    WIDTH, WireError,
+    DOWNLOADED, Header, Kind, MAX_MESSAGE_BYTES, ONE_CONNECTION, OTHER_ZONE, PART_BYTES, QUEUED, SUPPLIED,
+    TICKETS, WIDTH, WireError,
 };
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
@@ -86,6 +86,9 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
         Opening::Working => say(Kind::Working, 0, &[]).await,
         Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
         Opening::Queued => say(Kind::Working, QUEUED, &[]).await,
+        Opening::Downloaded { kib } => {
+            lanes.send(Lane::Demand, Header::new(Kind::Working, kib, DOWNLOADED, 0), &[]).await
+        }
         Opening::OtherZone => say(Kind::Working, OTHER_ZONE, &[]).await,
         Opening::OneConnection => say(Kind::Working, ONE_CONNECTION, &[]).await,
         Opening::Width(connections) => {

@@ -53,6 +53,10 @@ pub enum Opening<F = Region> {
     Supplied,
     /// The download waits behind others of its repository. Older clients take it for a sign of life.
     Queued,
+    /// The peer that builds the index has downloaded this much of the layer. Older clients take it for a sign of life.
+    Downloaded {
+        kib: u32,
+    },
     /// The server is not in the zone that the Open named.
     OtherZone,
     /// The layer has come over one connection to its registry, which was the limit. Older clients take it for a sign of life.

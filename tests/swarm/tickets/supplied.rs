@@ -91,6 +91,7 @@ async fn the_next_node_continues_when_the_supplier_dies_and_bob_gets_no_chunk_me
     loop {
         match bobs.next(SOON).await.unwrap() {
             Opened::TicketWanted => break,
+            Opened::Downloaded { .. } => {}
             other => assert!(matches!(other, Opened::Working | Opened::Supplied), "{other:?}"),
         }
     }

@@ -61,6 +61,8 @@ pub struct Model {
     pub subject: Option<String>,
     /// Its last sign-in there; none when that was refused.
     pub vouched_at: Option<i64>,
+    /// Its groups at that sign-in, in JSON. None if they were too many, or if an earlier release did not store them.
+    pub provider_groups: Option<String>,
 }
 
 impl std::fmt::Debug for Model {

@@ -228,6 +228,8 @@ async fn clusters_of_hosts(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
 
 /// `jobs` now covers only a user's own. Roles that manage clusters keep the rest, and tokens keep what their user's role allows.
 async fn owners(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
+    // So that changed mappings can be applied without a sign-in.
+    add(manager, "user", text_null("provider_groups")).await?;
     add_all_jobs(manager, "role", "permissions", &["job", "cluster"]).await?;
     add_all_jobs(manager, TOKENS, "scopes", &["job"]).await?;
     let mut named = Query::select();

@@ -11,31 +11,32 @@ async fn a_provider_holds_its_roles_and_takes_its_users_and_their_tokens_with_it
     let mut corp =
         provider::Model { name: "corp".into(), issuer: "https://a".into(), mappings, ..Default::default() };
     corp.seal(&vault, "hunter2").unwrap();
-    assert!(matches!(db.keep_provider(corp.clone(), None).await, Err(DbError::NoRole)));
+    assert!(matches!(db.add_provider(corp.clone()).await, Err(DbError::NoRole)));
     let ops = db.add_role(ops).await.unwrap();
     assert_eq!(
         (ops.id, db.change_role(ops.id, Some(&ops), None, None).await.unwrap()),
-        (3, Some(ops.clone()))
+        (4, Some(ops.clone()))
     );
     assert!(matches!(db.role_named("OPS").await, Err(DbError::NoRole)));
-    let first = db.keep_provider(corp.clone(), None).await.unwrap();
-    assert!(matches!(db.keep_provider(corp, None).await, Err(DbError::Taken)));
+    let first = db.add_provider(corp.clone()).await.unwrap();
+    assert!(matches!(db.add_provider(corp).await, Err(DbError::Taken)));
     let changed = provider::Model { client_id: "d7y".into(), ..first.clone() };
-    assert_eq!(
-        db.keep_provider(changed, Some(&first)).await.unwrap().expose_secret(&vault).unwrap(),
-        "hunter2"
-    );
-    assert!(matches!(db.keep_provider(first.clone(), Some(&first)).await, Err(DbError::Changed)));
+    let changed = db.change_provider(changed, &first, |_| None).await.unwrap();
+    assert_eq!(changed.expose_secret(&vault).unwrap(), "hunter2");
+    assert!(matches!(db.change_provider(first.clone(), &first, |_| None).await, Err(DbError::Changed)));
     assert!(matches!(db.remove_role(ops.id, None).await, Err(DbError::RoleInUse(_))));
 
     let person = |subject: &str| Vouched {
         provider: "corp".into(),
-        provider_id: Some(first.id),
+        seen: Some(changed.clone()),
+        groups: Vec::new(),
         subject: subject.into(),
         name: "ann".into(),
         role: "ops".into(),
         clusters: Some(vec![1]),
     };
+    let late = Vouched { seen: Some(first.clone()), ..person("1") };
+    assert!(matches!(db.vouch(late, T).await, Err(DbError::Changed)), "it has read the old mappings");
     let ann = db.vouch(person("1"), T).await.unwrap();
     assert_eq!(db.vouch(person("1"), T).await.unwrap(), ann);
     assert_eq!(db.vouch(person("2"), T).await.unwrap().name, "corp:ann#2");

@@ -111,7 +111,7 @@ async fn old_jobs_go_one_by_one() {
         db.end_job(fixture.job(None).await, JobState::Success, "", (T, T)).await.unwrap();
     }
     let before = db.changes();
-    assert_eq!(db.prune_jobs(T.plus(Duration::from_secs(1)), 100).await.unwrap(), 3);
+    assert_eq!(db.prune_jobs(T.plus(Duration::from_secs(1)), 100, T).await.unwrap(), 3);
     assert_eq!(db.changes(), before + 3);
 }
 

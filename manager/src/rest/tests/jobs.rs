@@ -182,14 +182,14 @@ async fn a_cluster_whose_switch_is_off_is_refused_by_name_and_left_out_of_all() 
     api.expect(200, "PATCH clusters/2", &root, json!({ "preheats": false })).await;
     for (login, clusters) in [(&root, &["east", "west"][..]), (&api.tenant(&[2]).await, &[][..])] {
         let refused = api.preheat(409, login, clusters, &[]).await;
-        assert!(says(&refused, "`preheats` of cluster east is off; `d7y cluster set east --preheats true`"));
+        assert!(says(&refused, "`preheats` of cluster east is off; turn it on"));
     }
     api.preheat(200, &root, &[], &[]).await;
     assert_eq!(api.aim(1).await.0, [1, 3]);
 
     api.expect(200, "PATCH clusters/3", &root, json!({ "schedule": false })).await;
     let refused = api.preheat(409, &root, &["west"], &[]).await;
-    assert!(says(&refused, "`schedule` of cluster west is off; `d7y cluster set west --schedule true`"));
+    assert!(says(&refused, "`schedule` of cluster west is off; turn it on"));
     assert_eq!(api.get("schedulers", &root).await[2]["features"], json!(["preheat"]));
 }
 
@@ -206,7 +206,7 @@ async fn a_cluster_whose_scheduler_is_down_is_not_left_out() {
 async fn a_share_of_one_seed_is_refused_and_a_push_has_no_keep_time() {
     let (api, root) = site(1).await;
     let job = |scope| json!({ "type": "preheat", "args": { "url": "app", "scope": scope, "min_share": 90 } });
-    assert!(says(&api.expect(400, "POST jobs", &root, job("single-seed")).await, "--scope all-peers"));
+    assert!(says(&api.expect(400, "POST jobs", &root, job("single-seed")).await, "scope all-peers"));
     assert_eq!(api.expect(200, "POST jobs", &root, job("")).await["keep_seconds"], 3600);
     api.expect(200, "POST /oapi/v1/pushes", &root, distribution("push", "1", DIGEST)).await;
     assert_eq!(api.get("jobs/2", &root).await["keep_seconds"], 0);

@@ -37,6 +37,7 @@ async fn a_node_is_offline_until_it_returns_or_is_forgotten() {
 
     api.manager.survey_offline().await.unwrap();
     assert_eq!(api.offline(&root).await, "cd", "e has been offline for longer than `peers.forgetAfter`");
+    api.survey(vec![(1, vec![])]).await;
     let cluster = &api.get("live/overview", &root).await["clusters"][0];
     assert!(
         cluster["offline"] == 2 && cluster["problems"].to_string().contains("peers_offline"),

@@ -12,6 +12,7 @@ const ROUTES: &[&str] = &[
     "GET /api/v1/clusters/{id}: read clusters",
     "PATCH /api/v1/clusters/{id}: write clusters",
     "DELETE /api/v1/clusters/{id}: write clusters",
+    "GET /api/v1/clusters/{id}/dependents: write clusters",
     "GET /api/v1/cluster-keys: read clusters",
     "GET /api/v1/cluster-scores: read clusters",
     "GET /api/v1/applications: read clusters",
@@ -27,6 +28,7 @@ const ROUTES: &[&str] = &[
     "GET /api/v1/registry-credentials: read registry-credentials",
     "POST /api/v1/registry-credentials: write registry-credentials",
     "DELETE /api/v1/registry-credentials/{id}: write registry-credentials",
+    "POST /api/v1/registry-credentials/{id}/test: write registry-credentials",
     // of jobs
     "GET /api/v1/jobs: read jobs",
     "POST /api/v1/jobs: write jobs",
@@ -49,11 +51,14 @@ const ROUTES: &[&str] = &[
     "PATCH /api/v1/users/{id}: write users",
     "DELETE /api/v1/users/{id}: write users",
     "GET /api/v1/users/{id}/sessions: read users",
+    "POST /api/v1/users/{id}/password: write users",
+    "GET /api/v1/users/{id}/dependents: write users",
     "POST /api/v1/users/{id}/reset_password: keep own users",
     "GET /api/v1/user: keep own users",
     "GET /api/v1/personal-access-tokens: read personal-access-tokens",
     "POST /api/v1/personal-access-tokens: keep own personal-access-tokens",
     "DELETE /api/v1/personal-access-tokens/{id}: keep own personal-access-tokens",
+    "GET /api/v1/personal-access-tokens/{id}/dependents: keep own personal-access-tokens",
     "GET /api/v1/user/personal-access-tokens: keep own personal-access-tokens",
     "POST /api/v1/sessions: open",
     "GET /api/v1/sessions: keep own users",
@@ -71,6 +76,7 @@ const ROUTES: &[&str] = &[
     "GET /api/v1/oidc-providers/{id}: read oidc-providers",
     "PATCH /api/v1/oidc-providers/{id}: write oidc-providers",
     "DELETE /api/v1/oidc-providers/{id}: write oidc-providers",
+    "GET /api/v1/oidc-providers/{id}/dependents: write oidc-providers",
     "GET /api/v1/sign-in: open",
     "POST /api/v1/sign-in/begin: open",
     "POST /api/v1/sign-in/finish: open",
@@ -192,8 +198,8 @@ const OWNED: &[(&str, Needs)] = &[
     ("POST /api/v1/users/{id}/password", Needs::Root),
     ("POST /api/v1/users/{id}/reset_password", Needs::Owner),
     ("GET /api/v1/personal-access-tokens/{id}/dependents", Needs::Word("personal-access-tokens")),
-    ("DELETE /api/v1/personal-access-tokens/{id}", Needs::Word("personal-access-tokens")),
-    ("DELETE /api/v1/sessions/{id}", Needs::Word("users")),
+    ("DELETE /api/v1/personal-access-tokens/{id}", Needs::Root),
+    ("DELETE /api/v1/sessions/{id}", Needs::Root),
 ];
 
 #[derive(Clone, Copy)]
@@ -302,7 +308,7 @@ async fn record_for(api: &Api, route: &str, owner: &user::Model) -> (i64, Value)
             (session.unwrap().unwrap().id, json!({}))
         }
         "users" if route.ends_with("/reset_password") => {
-            db.set_password(owner.id, &db.user(1).await.unwrap().unwrap().password_hash).await.unwrap();
+            db.set_password(owner, &db.user(1).await.unwrap().unwrap().password_hash).await.unwrap();
             (owner.id, json!({ "old_password": PASSWORD, "new_password": "another password" }))
         }
         "users" if route.starts_with("PATCH") => (owner.id, json!({ "state": "disable" })),

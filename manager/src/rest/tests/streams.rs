@@ -56,7 +56,9 @@ async fn each_hears_of_changes_and_a_tenant_not_of_those_elsewhere() {
     let job = |cluster: i64| json!({ "type": "preheat", "args": { "url": "app" }, "scheduler_cluster_ids": [cluster] });
     for (by, method, path, body, expected) in [
         (&root, Method::GET, "clusters", json!({}), ["", ""]),
-        (&tenant, Method::POST, "users", json!({}), ["", ""]),
+        (&tenant, Method::POST, "users", json!({}), ["audits", ""]),
+        (&tenant, Method::GET, "audits", json!({}), ["audits", ""]),
+        (&root, Method::GET, "audits", json!({}), ["", ""]),
         (&root, Method::PATCH, "clusters/2", json!({ "bio": "x" }), ["everything", ""]),
         (&root, Method::PATCH, "clusters/1", json!({ "bio": "x" }), ["everything", "everything"]),
         (&root, Method::POST, "personal-access-tokens", json!({ "name": "x" }), ["everything", ""]),

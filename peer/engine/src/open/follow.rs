@@ -229,6 +229,7 @@ impl Upstream {
                 Opened::Width(_) => {}
                 Opened::OneConnection => reporter.note_one_connection(),
                 Opened::Queued => reporter.queued(),
+                Opened::Downloaded { kib } => reporter.parent_has(u64::from(kib) << 10),
                 Opened::Working => {
                     self.tell(*task, Headway::Sign(Sign::Working)).await;
                     reporter.working();

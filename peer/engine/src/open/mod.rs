@@ -375,6 +375,11 @@ impl Opener {
         self.openings.release(task);
     }
 
+    /// Notes that the task's preheat was stopped, so that its opening ends as soon as no client waits for it.
+    pub(crate) fn stop(&self, task: TaskId) {
+        self.openings.stop(task);
+    }
+
     /// Takes the token that another peer lends, and forgets a denial that it may end.
     pub(crate) fn take_grant(&self, content: &Content, grant: &d7y_transfer::Grant) {
         if self.access.take_grant(content, grant) {

@@ -23,8 +23,7 @@ use crate::content::can_be_supplied;
 use crate::content::names::{self, Asker, MAX_TASKS};
 use crate::failure::{OpenFailure, passing};
 use crate::open::inherited::Inherited;
-use crate::progress::meter::Meter;
-use crate::progress::reporter::Reporter;
+use crate::progress::reporter::{PreheatInterest, Reporter};
 use crate::progress::{Outcome, Progress, RunningOpening, Supply};
 
 /// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
@@ -34,10 +33,10 @@ struct Registered {
     /// As it was asked for first: a forged config must not stand between others and their layer.
     content: Content,
     progress: watch::Receiver<Progress>,
-    meter: Arc<Meter>,
     given_up: CancellationToken,
-    /// This node's snapshotter or a preheat wants it: they come back to ask.
+    /// This node's snapshotter wants it, and comes back to ask.
     wanted_here: Arc<AtomicBool>,
+    preheat: watch::Sender<PreheatInterest>,
     /// Until when its failure stands.
     failed_until: Option<Instant>,
     /// Of the host that asked for it first, while it runs.
@@ -45,6 +44,16 @@ struct Registered {
 }
 
 impl Registered {
+    /// A client that comes after a stop gets the usual time to retry.
+    fn note_asker(&self, asker: Asker) {
+        self.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
+        self.preheat.send_modify(|interest| match *interest {
+            _ if asker == Asker::Preheat => *interest = PreheatInterest::Wanted,
+            PreheatInterest::Stopped(_) => *interest = PreheatInterest::Absent,
+            _ => {}
+        });
+    }
+
     /// True when its failure says anything of this layer. What another registry refused, this one may have; only the layer's
     /// own bytes are the same everywhere.
     fn speaks_for(&self, content: &Content) -> bool {
@@ -150,7 +159,7 @@ impl Openings {
                     "the same content is being downloaded from another repository or URL; try again";
                 return Err(passing(problem));
             }
-            opening.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
+            opening.note_asker(asker);
             return Ok(Join::Follow(opening.progress.clone()));
         }
         if openings.running() >= MAX_OPENINGS {
@@ -161,12 +170,13 @@ impl Openings {
         let opening = Registered {
             content: content.clone(),
             progress: progress.clone(),
-            meter: reporter.meter.clone(),
+            preheat: reporter.preheat.clone(),
             given_up: reporter.given_up.clone(),
             wanted_here: reporter.wanted_here.clone(),
             failed_until: None,
             share: None,
         };
+        opening.note_asker(asker);
         openings.by_task.insert(task, opening);
         Ok(Join::Lead(progress, reporter))
     }
@@ -198,13 +208,10 @@ impl Openings {
     }
 
     pub fn downloads(&self) -> Vec<RunningOpening> {
-        let state = |it: &Registered| (it.content.clone(), it.progress.borrow().clone(), it.meter.clone());
+        let state = |it: &Registered| (it.content.clone(), it.progress.borrow().clone());
         let running: Vec<_> =
             self.table.lock().by_task.values().filter(|it| it.failed_until.is_none()).map(state).collect();
-        running
-            .into_iter()
-            .map(|(content, progress, meter)| RunningOpening::new(content, &progress, &meter))
-            .collect()
+        running.into_iter().map(|(content, progress)| RunningOpening::new(content, &progress)).collect()
     }
 
     /// Waits until it shows whether somebody can give the layer; without that the opening is given up.
@@ -266,6 +273,12 @@ impl Openings {
     pub fn release(&self, task: Sha256Digest) {
         if let Some(opening) = self.table.lock().get(&task) {
             opening.wanted_here.store(false, Ordering::Relaxed);
+        }
+    }
+
+    pub fn stop(&self, task: Sha256Digest) {
+        if let Some(opening) = self.table.lock().get(&task) {
+            opening.preheat.send_replace(PreheatInterest::Stopped(tokio::time::Instant::now()));
         }
     }
 

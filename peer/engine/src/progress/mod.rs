@@ -41,6 +41,9 @@ pub struct Progress {
     /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub(crate) staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
+    pub(crate) meter: Arc<Meter>,
+    /// The bytes of a layer that have reached the peer which builds its index. None of them comes here before the index.
+    pub parent_bytes: u64,
     /// Of a large file, if its source gives pieces before their turn.
     pub(crate) early: Option<Arc<EarlyPieces>>,
     /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
@@ -83,10 +86,10 @@ impl Progress {
         u64::from(self.staged_chunks) + self.supplies
     }
 
-    /// The bytes of the staged chunks, without those of zeros. It is 0 while a parent builds a layer, because no chunk comes before the index.
-    pub fn staged_bytes(&self) -> u64 {
-        let last = self.staging.as_ref().and_then(|staging| staging.last());
-        last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
+    /// The bytes of the blob or file that have reached this peer.
+    pub fn done_bytes(&self) -> u64 {
+        let file = self.staging.as_ref().filter(|staging| staging.reference().is_verbatim());
+        self.meter.position().max(file.map_or(0, |file| file.end()))
     }
 
     /// True when this peer itself is reading the layer from its origin.
@@ -104,11 +107,8 @@ pub struct RunningOpening {
 }
 
 impl RunningOpening {
-    pub(crate) fn new(content: Content, progress: &Progress, meter: &Meter) -> Self {
-        let last = progress.staging.as_ref().and_then(|staging| staging.last());
-        let (read, total_bytes) = (meter.bytes(), content.bytes());
-        let staged = last.filter(|_| content.is_verbatim()).map_or(0, |chunk| chunk.device_range().end());
-        let done_bytes = read.max(staged);
+    pub(crate) fn new(content: Content, progress: &Progress) -> Self {
+        let (done_bytes, total_bytes) = (progress.done_bytes(), content.bytes());
         Self { content, done_bytes: done_bytes.min(total_bytes.unwrap_or(u64::MAX)), total_bytes }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_image::Seal;
-use d7y_peer_core::policy::LOOK_FOR_FOLLOWERS;
+use d7y_peer_core::policy::{LOOK_FOR_FOLLOWERS, STOP_CHECK_EVERY, STOP_SPREADS};
 use d7y_store::Staging;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -21,7 +21,18 @@ pub struct Reporter {
     /// Cancelled when nobody needs the layer any more.
     pub given_up: CancellationToken,
     pub wanted_here: Arc<AtomicBool>,
+    pub preheat: watch::Sender<PreheatInterest>,
     pub meter: Arc<Meter>,
+}
+
+/// The part that preheats have in an opening.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PreheatInterest {
+    Absent,
+    /// A preheat of this peer has asked. That outlasts a job which is lost or replaced, so that its next order does not begin again.
+    Wanted,
+    /// A preheat of any peer was stopped at this time.
+    Stopped(Instant),
 }
 
 impl Reporter {
@@ -29,20 +40,46 @@ impl Reporter {
     pub fn new(wanted_here: bool) -> (watch::Receiver<Progress>, Self) {
         let (send, progress) = watch::channel(Progress::default());
         let (given_up, wanted_here) = (CancellationToken::new(), Arc::new(AtomicBool::new(wanted_here)));
-        (progress, Self { progress: Arc::new(send), given_up, wanted_here, meter: Arc::default() })
+        let (preheat, meter) = (watch::Sender::new(PreheatInterest::Absent), send.borrow().meter.clone());
+        (progress, Self { progress: Arc::new(send), given_up, wanted_here, preheat, meter })
     }
 
     /// Returns when all who wanted the layer have gone, and none of them was this node's own. A download from the origin goes on while
     /// its early pieces, which would be lost, are worth it.
     pub async fn deserted(&self) {
+        tokio::select! {
+            () = self.stays_deserted() => {}
+            () = self.deserted_after_stop() => {}
+        }
+    }
+
+    async fn deserted_after_stop(&self) {
+        let mut preheat = self.preheat.subscribe();
+        loop {
+            let interest = *preheat.borrow_and_update();
+            if !matches!(interest, PreheatInterest::Stopped(at) if at.elapsed() < STOP_SPREADS) {
+                let _ = preheat.changed().await;
+            } else if self.is_deserted() {
+                return;
+            } else {
+                tokio::time::sleep(STOP_CHECK_EVERY).await;
+            }
+        }
+    }
+
+    fn is_deserted(&self) -> bool {
+        let early =
+            Some(self.progress.borrow().clone()).filter(Progress::reads_origin).and_then(|it| it.early);
+        self.followers() == 0 && early.is_none_or(|it| !it.are_worth_keeping())
+    }
+
+    async fn stays_deserted(&self) {
         let mut was_deserted = false;
         let mut every = tokio::time::interval_at(Instant::now() + LOOK_FOR_FOLLOWERS, LOOK_FOR_FOLLOWERS);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
-            let early =
-                Some(self.progress.borrow().clone()).filter(Progress::reads_origin).and_then(|it| it.early);
-            let is_deserted = self.followers() == 0 && early.is_none_or(|it| !it.are_worth_keeping());
+            let is_deserted = self.is_deserted();
             // One check alone may fall between a broken connection and the next one.
             if is_deserted && was_deserted {
                 return;
@@ -55,7 +92,8 @@ impl Reporter {
     pub fn followers(&self) -> u32 {
         // The list of openings follows, too.
         let waiting = self.progress.receiver_count().saturating_sub(1) as u32;
-        waiting.max(self.wanted_here.load(Ordering::Relaxed).into())
+        let is_preheated = *self.preheat.borrow() == PreheatInterest::Wanted;
+        waiting.max((is_preheated || self.wanted_here.load(Ordering::Relaxed)).into())
     }
 
     /// The same with the peers that get a file through other followers.
@@ -165,6 +203,11 @@ impl Reporter {
             progress.supplies += 1;
             progress.signs += 1;
         });
+    }
+
+    /// Sets [`Progress::parent_bytes`].
+    pub fn parent_has(&self, bytes: u64) {
+        self.progress.send_modify(|progress| progress.parent_bytes = bytes);
     }
 
     /// Says of whom the layer is received from now on, and of whom that peer receives it.

@@ -44,6 +44,8 @@ pub struct Follower<'a> {
     signs: u64,
     /// The [`Progress::headway`] that it knows of.
     known: u64,
+    /// The last [`Opening::Downloaded`] that it was sent.
+    downloaded_kib: u32,
     /// True when it knows that bytes come from the origin.
     supplied: bool,
     knows_queue: bool,
@@ -76,6 +78,7 @@ impl<'a> Follower<'a> {
             is_index_only: open.index_only || !open.content.is_verbatim(),
             signs: 0,
             known: 0,
+            downloaded_kib: 0,
             supplied: false,
             knows_queue: false,
             chain: Arc::default(),
@@ -245,6 +248,10 @@ impl<'a> Follower<'a> {
 
     /// False when the asker is gone.
     async fn show_signs(&mut self, now: &Progress) -> bool {
+        let kib = u32::try_from(now.done_bytes().max(now.parent_bytes) >> 10).unwrap_or(u32::MAX);
+        if self.is_index_only && std::mem::replace(&mut self.downloaded_kib, kib) < kib {
+            let _ = self.send.send(Opening::Downloaded { kib }).await;
+        }
         let seen = std::mem::replace(&mut self.signs, now.signs);
         let known = std::mem::replace(&mut self.known, now.headway());
         // Who gets no chunks hears that some have come: a peer may be at work for hours, and get nowhere.

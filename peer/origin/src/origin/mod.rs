@@ -2,6 +2,7 @@
 
 mod delegated;
 mod faults;
+mod login_check;
 mod logins;
 pub mod parts;
 pub mod passing;

@@ -118,6 +118,9 @@ impl Call {
             Ok(Value::Array(gone)) if self.method == "delete" && matches!(output, Form::Text) => {
                 return show::print_deleted(&gone);
             }
+            Ok(answer) if self.verb == "test" && answer["result"] != "accepted" => {
+                return show::print(&answer, output, &[]).map(|_| ExitCode::FAILURE);
+            }
             Ok(answer) => return show::print(&answer, output, &self.columns()),
             Err(error) => error,
         };

@@ -43,15 +43,26 @@ pub fn print_deleted(gone: &[Value]) -> Result<ExitCode> {
 pub fn overview(answer: &Value) -> String {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let (mut rows, mut problems) = (Vec::new(), list(&answer["problems"]));
+    let figure = |value: &Value| if value.is_null() { json!("unknown") } else { value.clone() };
     for cluster in list(&answer["clusters"]) {
         let (seeds, nodes) = (&cluster["seeds"], &cluster["nodes"]);
-        let cached =
-            [seeds, nodes].iter().filter_map(|sum| sum["store_bytes"].as_u64()).fold(0, u64::saturating_add);
+        let cached = seeds["store_bytes"].as_u64().zip(nodes["store_bytes"].as_u64());
+        let cached = json!(cached.map(|(seeds, nodes)| amount(seeds.saturating_add(nodes))));
+        let schedulers = list(&cluster["schedulers"]).len();
+        // Without a scheduler, every peer appears offline.
+        let offline = json!(cluster["offline"].as_u64().filter(|_| schedulers > 0));
         rows.push(json!({
-            "cluster": cluster["name"], "schedulers": list(&cluster["schedulers"]).len(), "seeds": seeds["count"],
-            "nodes": nodes["count"], "offline": cluster["offline"], "cached": amount(cached), "problems": cluster["problem_count"],
+            "cluster": cluster["name"], "schedulers": schedulers, "seeds": figure(&seeds["count"]), "nodes": figure(&nodes["count"]),
+            "offline": figure(&offline), "cached": figure(&cached), "problems": cluster["problem_count"],
         }));
-        for problem in list(&cluster["problems"]) {
+        let cause = cluster["unknown"].as_str();
+        if let Some(cause) = cause {
+            problems
+                .push(json!({"cluster": cluster["name"], "detail": format!("figures are unknown: {cause}")}));
+        }
+        // The cause replaces this problem, which has no detail.
+        let is_shown = |problem: &Value| cause.is_none() || problem["kind"] != "no_scheduler";
+        for problem in list(&cluster["problems"]).into_iter().filter(is_shown) {
             problems.push(
                 json!({"cluster": cluster["name"], "peer": problem["peer"], "detail": problem["detail"]}),
             );
@@ -100,6 +111,22 @@ mod tests {
         assert_eq!(words, ["TYPE", "DESCRIPTION", "seed", "normal", "node", "-"]);
         let filters = [in_api("type", "seed"), in_api("type", "super"), in_api("name", "seed")];
         assert_eq!(filters, ["super", "super", "seed"]);
+    }
+
+    #[test]
+    fn overview_without_a_scheduler_shows_unknown_figures_and_the_cause() {
+        let sum = json!({ "count": 0, "store_bytes": 0 });
+        let text = overview(&json!({ "clusters": [
+            {
+                "name": "east", "schedulers": [], "unknown": "no scheduler is connected", "seeds": null, "nodes": null,
+                "offline": 3, "problem_count": 1, "problems": [{ "kind": "no_scheduler", "detail": "" }],
+            },
+            { "name": "west", "schedulers": [{}], "seeds": sum, "nodes": sum, "offline": 0, "problem_count": 0 },
+        ] }));
+        let lines: Vec<_> =
+            text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")).collect();
+        assert_eq!(lines[1..3], ["east 0 unknown unknown unknown unknown 1", "west 1 0 0 0 0 B 0"]);
+        assert_eq!(lines[5..7], ["east - figures are unknown: no scheduler is connected", ""]);
     }
 
     #[test]

@@ -6,8 +6,11 @@ mod logins;
 mod manifests;
 mod not_shared;
 mod offline;
+mod owners;
+mod progress;
 mod public_files;
 mod saved_login;
+mod unknown;
 mod warm_up;
 
 use std::io::Write;
@@ -60,7 +63,8 @@ impl Site {
         config.origin.registries = vec![d7y_origin::RegistryConfig::new("127.0.0.1")];
         change(&mut config);
         let manager = d7y_manager::start(config, &tasks()).await.unwrap();
-        let made = post(manager.rest, "personal-access-tokens", r#"{"name":"cli","scopes":["jobs"]}"#).await;
+        let wanted = r#"{"name":"cli","scopes":["jobs","all-jobs"]}"#;
+        let made = post(manager.rest, "personal-access-tokens", wanted).await;
         let token = made["token"].as_str().expect("a token").to_owned();
         Self { rest: manager.rest, grpc: manager.grpc, token, directory }
     }

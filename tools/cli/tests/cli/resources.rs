@@ -101,6 +101,11 @@ async fn a_login_for_everything_makes_people() {
         $d7y user create ann --role ci --clusters 1
         $d7y user set ann --clusters null -o json
         $d7y user sessions ann
+        $d7y user reset-password ann | grep '^password: '
+        $d7y cluster create east
+        $d7y application create training --cluster east
+        $d7y cluster dependents east | grep training
+        $d7y cluster rm east | grep -A2 'Also deleted' | grep training
         $d7y token create ci --scopes jobs"#;
     let mut shell = Command::new("sh");
     shell.args(["-c", script, env!("CARGO_BIN_EXE_d7y")]).env_remove("D7Y_TOKEN");
@@ -142,8 +147,8 @@ async fn an_application_is_made_set_and_deleted() {
 async fn a_refused_file_is_explained_and_the_audit_log_has_the_reason() {
     let shell = Shell::with("[]").await;
     for (text, expected) in [
-        ("name: a\nrates: 1MiB", "d7y: unknown field `rates`; --help"),
-        ("rate: 1MiB", "d7y: missing field `name`; --help"),
+        ("name: a\nrates: 1MiB", "d7y: unknown field rates; the known fields are "),
+        ("rate: 1MiB", "d7y: name is required"),
         ("- name: a", "must contain fields"),
         ("", "must contain fields"),
         ("name: [hunter2", "is not valid YAML"),

@@ -150,6 +150,27 @@ async fn an_opening_ends_with_its_last_asker_unless_this_node_wants_it() {
     assert!(tokio::time::timeout(long, of_ours.deserted()).await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stop_ends_an_opening_at_once_unless_another_client_has_asked() {
+    for (before, after, ends) in [
+        (Asker::Preheat, None, true),
+        (Asker::Peer, None, true),
+        (Asker::Local, None, false),
+        (Asker::Peer, Some(Asker::Command), false),
+        (Asker::Preheat, Some(Asker::Preheat), false),
+    ] {
+        let (openings, wanted) = (Openings::default(), layer(1, "a"));
+        let reporter = lead(&openings, &wanted);
+        let mut deserted = std::pin::pin!(reporter.deserted());
+        let follower = openings.join(&wanted, before).unwrap();
+        openings.stop(wanted.task());
+        assert!(tokio::time::timeout(policy::STOP_SPREADS / 2, &mut deserted).await.is_err());
+        drop((follower, after.map(|asker| openings.join(&wanted, asker))));
+        let has_ended = tokio::time::timeout(policy::STOP_SPREADS, &mut deserted).await.is_ok();
+        assert_eq!(has_ended, ends, "{before:?}, then {after:?}");
+    }
+}
+
 #[tokio::test]
 async fn the_next_client_resumes_a_cancelled_opening() {
     let (openings, wanted) = (Openings::default(), layer(1, "a"));

@@ -59,7 +59,7 @@ async fn a_job_is_cancelled_retried_and_scheduled() {
     // A peer remembers the registry's refusal for some seconds.
     let done = site.until(&["--retry", "1"], |jobs| jobs[0]["state"] == "done").await;
     assert!(done[0]["peers_done"] == 1 && done[0]["image"] == image && site.has("", &layer), "{done}");
-    site.check(&["--retry", &done[0]["id"].to_string()], 1, &["has not failed"]);
+    site.check(&["--retry", &done[0]["id"].to_string()], 1, &["has nothing left to retry"]);
     registry.always(Turn::StallHead);
     let stalled = site.json(&[&image, "--wait=false"])[0]["id"].to_string();
     site.check(&["--cancel", &stalled], 0, &["cancelled by root"]);

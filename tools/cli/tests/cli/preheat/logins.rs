@@ -64,10 +64,7 @@ async fn a_wrong_username_is_named_as_the_cause() {
     let (site, (_registry, image)) = (Site::start().await, registry(ROBOT, 0).await);
     let flags = ["--username", "other", "--password-stdin"];
     let ended = gate(&site, &json!({}), &deployment("web", &image, ""), &flags);
-    ended.check(
-        1,
-        &["refuses the login from --username; check its user name", "check the login that you gave"],
-    );
+    ended.check(1, &["refuses the login from --username; check its user name", "Registries page"]);
     assert!(!ended.stderr.contains("using the login"), "{ended:?}");
 }
 

@@ -54,7 +54,18 @@ async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
 
     drop(b);
     site.wait("peers/offline", count(1)).await;
-    site.check(&all, 0, &["done", " 2/3 ", "not reached: node-b (offline)"]);
+    site.check(&all, 0, &["done", " 2/3 ", "not reached: node-b (offline)", "d7y preheat --retry 2"]);
+    let listed = site.wait("jobs?outcome=partial", count(1)).await;
+    assert_eq!((&listed[0]["id"], &listed[0]["missed_peers"]), (&json!(2), &json!(1)));
+    // The token has only the scope `jobs`. Each estimate has its peers in all, and those that are missing.
+    let scopes = ["all_peers", "all_seed_peers", "50%"].map(|scope| json!({ "scope": scope }));
+    let (bearer, body) = (format!("Bearer {}", site.token), json!({ "workloads": scopes }).to_string());
+    let (_, lists) = exchange(site.rest, "POST /api/v1/preheat-nodes", &bearer, &body).await;
+    let estimates = lists.as_array().unwrap().iter().map(|peers| {
+        let peers = peers.as_array().unwrap();
+        (peers.len(), peers.iter().filter(|peer| !peer["missing"].is_null()).count())
+    });
+    assert_eq!(Vec::from_iter(estimates), [(3, 1), (1, 0), (1, 0)]);
     site.check(&with("50%"), 0, &["done"]);
     site.check(&with("51%"), 1, &["failed", "reached 1 of 2", "node-b (offline)"]);
     site.check(&with("0.9"), 2, &["1% to 100%"]);
@@ -68,4 +79,5 @@ async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
     let _back = [site.mortal_node("a"), site.mortal_node("b")];
     site.check(&["--retry", &failed["id"].to_string()], 0, &["done", " 2/2 "]);
     site.wait("live/overview", |overview| overview["clusters"][0]["offline"] == 0).await;
+    site.check(&["--retry", "2"], 0, &["done", " 1/1 "]);
 }
