@@ -23,6 +23,7 @@ export const ZH_ACTIONS: Record<string, string | undefined> = {
   "Change a user": "修改用户",
   "Delete a user": "删除用户",
   "Change your own password": "修改自己的密码",
+  "Reset another user's password": "重置其他用户的密码",
   "Create a personal access token": "创建令牌",
   "Revoke a token": "吊销令牌",
   "Sign in": "登录",

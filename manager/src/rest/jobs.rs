@@ -39,7 +39,7 @@ const IGNORED_KEYS: &str = "cdn_cluster_ids result seed_peer_cluster_ids user_id
 /// The same for their `args`. Harbor sends some of these.
 const IGNORED_ARGS: &str = "application concurrent_count concurrent_peer_count concurrent_task_count \
     content_for_calculating_task_id enable_task_id_based_blob_digest filter filteredQueryParams \
-    filtered_query_params hdfs load_to_cache object_storage piece_length tag task_id urls";
+    filtered_query_params hdfs load_to_cache object_storage own_platforms piece_length tag task_id urls";
 
 /// A new job. Further keys that Harbor and Dragonfly's clients send are ignored, and all others are refused.
 #[derive(Default, Deserialize, JsonSchema)]
