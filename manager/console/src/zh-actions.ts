@@ -1,4 +1,4 @@
-/** The actions of audit records in Chinese. Other actions are shown as the manager words them. */
+/** The actions of audit records in Chinese. Other actions stay English. A test in rest/audit/names.rs checks the keys. */
 export const ZH_ACTIONS: Record<string, string | undefined> = {
   "Create a cluster": "创建集群",
   "Change a cluster": "修改集群",
@@ -14,6 +14,7 @@ export const ZH_ACTIONS: Record<string, string | undefined> = {
   "Start a preheat": "开始预热",
   "Cancel a job": "取消任务",
   "Retry a job": "重试任务",
+  "List the nodes": "列出节点",
   "Preheat an image on a cron schedule": "创建定时预热",
   "Pause a schedule, or change its times": "暂停或修改定时预热",
   "Delete a schedule": "删除定时预热",

@@ -5,6 +5,7 @@
 mod names;
 
 use std::net::IpAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::extract::{Query, Request, State};
@@ -12,6 +13,7 @@ use axum::response::Response;
 use axum::{Extension, Json};
 use d7y_manager_db::entity::{audit, cluster};
 use http::{Method, StatusCode};
+use regex::{Captures, Regex};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -199,10 +201,11 @@ pub(super) async fn export(
     Ok(Json(ended.map(|row| view(row, &clusters)).collect()))
 }
 
-/// Reads the reason for a refusal from its response. The reason for a 422 is left out, because the parser's message
-/// repeats the value, which may be a password.
+/// Reads the reason for a refusal from its response.
 async fn reason_of(answer: Response) -> (Response, Option<String>) {
-    if !answer.status().is_client_error() || answer.status() == StatusCode::UNPROCESSABLE_ENTITY {
+    static QUOTED: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r#""(?:[^"\\]|\\.)*""#).expect("this is a pattern"));
+    if !answer.status().is_client_error() {
         return (answer, None);
     }
     let (head, body) = answer.into_parts();
@@ -210,11 +213,12 @@ async fn reason_of(answer: Response) -> (Response, Option<String>) {
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
     let reason = problem["detail"].as_str().map(|detail| {
-        // A quoted URL may have a login or a signature.
-        let is_url = |at: usize, part: &str| at % 2 == 1 && part.contains(['@', '?']);
-        let parts =
-            detail.split('"').enumerate().map(|(at, part)| if is_url(at, part) { "***" } else { part });
-        parts.collect::<Vec<_>>().join("\"").chars().take(MAX_REASON_CHARS).collect()
+        // A quoted URL may have a login or a signature. It may be cut off before the login's `@`.
+        let mask = |quoted: &Captures<'_>| match quoted[0].contains([':', '@', '?']) {
+            true => r#""***""#.to_owned(),
+            false => quoted[0].to_owned(),
+        };
+        QUOTED.replace_all(detail, mask).chars().take(MAX_REASON_CHARS).collect()
     });
     (Response::from_parts(head, body.into()), reason)
 }

@@ -114,3 +114,30 @@ pub(super) fn name_clusters(value: &mut Value, clusters: &[cluster::Model]) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn console_translates_every_change_and_no_unknown_action() {
+        let lines = include_str!("../../../console/src/zh-actions.ts").lines();
+        let translated: BTreeSet<_> = lines.filter_map(|line| line.split('"').nth(1)).collect();
+        let mut actions = BTreeSet::from(OTHER_ACTIONS.map(|(_, action)| action.to_owned()));
+        let mut recorded = actions.clone();
+        for (path, methods) in crate::rest::openapi()["paths"].as_object().unwrap() {
+            for (method, operation) in methods.as_object().unwrap() {
+                let (action, _) = of_request(method, path);
+                if method != "get" && operation["x-permission"] != "open" {
+                    recorded.insert(action.clone());
+                }
+                actions.insert(action);
+            }
+        }
+        let missing = recorded.iter().map(String::as_str).filter(|it| !translated.contains(it));
+        let unknown = translated.iter().copied().filter(|it| !actions.contains(*it));
+        assert_eq!(Vec::from_iter(missing.chain(unknown)), [""; 0]);
+    }
+}

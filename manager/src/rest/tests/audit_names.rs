@@ -95,3 +95,21 @@ async fn audit_names_the_records_of_earlier_releases() {
     assert_eq!(record["before"]["clusters"], json!(["default", 9]));
     assert_eq!(record["after"]["clusters"], "all clusters");
 }
+
+#[tokio::test]
+async fn audit_has_the_reason_of_a_refusal_without_secrets() {
+    let (api, root) = Api::with_root().await;
+    let job = |url: &str| json!({ "type": "preheat", "args": { "url": url } });
+    let login = json!({ "registry": "r.example", "username": "me", "password": ["hunter2"] });
+    let masked = r#""***" is not the name of an image"#;
+    for (status, request, body, reason) in [
+        (422, "POST registry-credentials", login, "password must be text"),
+        (400, "POST jobs", job(&format!("me:{}@r.example/a", "hunter2".repeat(20))), masked),
+        (400, "POST jobs", job(r#"me:hunter2"hunter2@r.example/a"#), masked),
+    ] {
+        api.expect(status, request, &root, body).await;
+        let record = &api.get("audits", &root).await[0];
+        assert!(record["after"]["error"].as_str().unwrap().contains(reason), "{record}");
+        assert!(!record.to_string().contains("hunter2"), "{record}");
+    }
+}
