@@ -10,7 +10,7 @@ use d7y_origin::image::{ImageName, Platform};
 use d7y_proto::observe::{Holder, LocateRequest, Peer, Task, Vitals};
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::future::join_all;
-use http::{HeaderMap, StatusCode, Uri};
+use http::{StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::error::ApiError;
+use super::openapi::Incomplete;
 use super::pages::{Page, PageQuery};
 use super::tenure::{HolderReports, PeerTenure};
 use super::{offline, preheated};
@@ -243,10 +244,10 @@ impl Overview {
 pub(super) async fn throughput(
     Call { app, caller }: Call,
     Query(of): Query<OfCluster>,
-) -> (HeaderMap, Json<Vec<Sample>>) {
+) -> Incomplete<Json<Vec<Sample>>> {
     let surveyed = app.survey.clusters();
     let shown = surveyed.iter().filter(|(id, _)| is_shown(**id, &caller, of.cluster));
-    (gaps(&app, &caller, of.cluster), Json(survey::throughput(shown.map(|(_, cluster)| cluster))))
+    Incomplete(gaps(&app, &caller, of.cluster), Json(survey::throughput(shown.map(|(_, cluster)| cluster))))
 }
 
 pub(super) async fn peers(
@@ -254,7 +255,7 @@ pub(super) async fn peers(
     Query(which): Query<WhichPeers>,
     page: PageQuery,
     uri: Uri,
-) -> (HeaderMap, Page<LivePeer>) {
+) -> Incomplete<Page<LivePeer>> {
     let surveyed = app.survey.clusters();
     let fits = |peer: &Peer| {
         [&peer.name, &peer.address]
@@ -268,18 +269,19 @@ pub(super) async fn peers(
     };
     let found: Vec<_> = surveyed.order(which.sort).iter().copied().filter(is_found).collect();
     let shown = page.of(&found).iter().map(|place| LivePeer::new(place.cluster, surveyed.peer_at(*place)));
-    (gaps(&app, &caller, which.cluster), page.answer(&uri, &shown.collect::<Vec<_>>(), found.len() as u64))
+    let rows = page.answer(&uri, &shown.collect::<Vec<_>>(), found.len() as u64);
+    Incomplete(gaps(&app, &caller, which.cluster), rows)
 }
 
-/// The header that names the schedulers which the last survey lacks.
-fn gaps(app: &App, caller: &Caller, wanted: Option<i64>) -> HeaderMap {
+/// Names the schedulers that the last survey lacks.
+fn gaps(app: &App, caller: &Caller, wanted: Option<i64>) -> Vec<String> {
     let surveyed = app.survey.clusters();
     let shown =
         || surveyed.iter().filter(|(id, _)| is_shown(**id, caller, wanted)).map(|(_, cluster)| cluster);
     let schedulers: Vec<_> = shown().flat_map(|cluster| &cluster.schedulers).collect();
     let mut reasons = app.survey.unscheduled(&schedulers, |id| is_shown(id, caller, wanted));
     reasons.extend(shown().filter(|cluster| !cluster.schedulers.is_empty()).filter_map(Cluster::unknown));
-    offline::incomplete(&reasons)
+    reasons
 }
 
 fn is_shown(cluster: i64, to: &Caller, wanted: Option<i64>) -> bool {

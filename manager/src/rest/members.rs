@@ -2,7 +2,6 @@
 
 use d7y_manager_db::entity::{member, peer};
 use d7y_manager_db::{Kind, PeerRole, Timestamp};
-use http::HeaderMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -10,6 +9,7 @@ use super::access::Call;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::offline;
+use super::openapi::Incomplete;
 use super::pages::{Page, Paged, time};
 use crate::manager::App;
 
@@ -114,9 +114,9 @@ pub(super) async fn seed_peers(Call { app, caller }: Call, listing: Listing<Seed
 pub(super) async fn peers(
     Call { app, caller }: Call,
     listing: Listing<PeerView>,
-) -> Result<(HeaderMap, Page<PeerView>), ApiError> {
+) -> Result<Incomplete<Page<PeerView>>, ApiError> {
     let mut schedulers = app.alive(Kind::Scheduler).await?;
-    let headers = offline::unscheduled(&app, &caller, &schedulers, listing.selection());
+    let gaps = offline::unscheduled(&app, &caller, &schedulers, listing.selection());
     let view = |row: peer::Model| PeerView {
         host: HostPart::new(row.id, row.name, &row.address, row.created_at),
         kind: match row.role {
@@ -128,11 +128,11 @@ pub(super) async fn peers(
     if listing.selection().is_plain() {
         schedulers.retain(|row| caller.reach.has(row.cluster_id));
         let (rows, total) = app.db.page_of_peers(&schedulers, listing.selection()).await?;
-        return Ok((headers, listing.answer(rows.into_iter().map(view), total)));
+        return Ok(Incomplete(gaps, listing.answer(rows.into_iter().map(view), total)));
     }
     // The database does not have `ip`, `port` and `type` as they are shown.
     let shown = app.peers().await?.into_iter().filter(|row| caller.reach.has(row.cluster_id));
-    Ok((headers, listing.cut(shown.map(view))))
+    Ok(Incomplete(gaps, listing.cut(shown.map(view))))
 }
 
 impl MemberView {

@@ -3,7 +3,7 @@
 use axum::extract::{Path, State};
 use d7y_manager_db::entity::{member, peer};
 use d7y_manager_db::{Kind, Selection, Stored};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -11,14 +11,13 @@ use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
+use super::openapi::Incomplete;
 use super::pages::{Page, time};
 use crate::manager::App;
 use crate::survey::{NO_SCHEDULER, Problem, Trouble};
 
 /// Peers that the overview's problem names.
 const NAMED: usize = 3;
-/// Proxies limit the size of a response's headers.
-const MAX_REASON_CHARS: usize = 500;
 
 /// A node or seed that is connected to no scheduler, and has not been revoked or forgotten.
 #[derive(Serialize, JsonSchema)]
@@ -40,33 +39,22 @@ impl Listed for OfflinePeer {
 pub(super) async fn list(
     Call { app, caller }: Call,
     listing: Listing<OfflinePeer>,
-) -> Result<(HeaderMap, Page<OfflinePeer>), ApiError> {
+) -> Result<Incomplete<Page<OfflinePeer>>, ApiError> {
     let (peers, schedulers) = (app.offline_peers().await?, app.alive(Kind::Scheduler).await?);
     let shown = peers.iter().filter(|peer| caller.reach.has(peer.cluster_id)).map(OfflinePeer::from);
-    Ok((unscheduled(&app, &caller, &schedulers, listing.selection()), listing.cut(shown)))
+    Ok(Incomplete(unscheduled(&app, &caller, &schedulers, listing.selection()), listing.cut(shown)))
 }
 
-/// The header of a list of peers that covers a cluster without a scheduler. All peers of such a cluster appear offline.
+/// A reason for each cluster of the list that has no scheduler. All peers of such a cluster appear offline.
 pub(super) fn unscheduled(
     app: &App,
     caller: &Caller,
     alive: &[member::Model],
     list: &Selection,
-) -> HeaderMap {
+) -> Vec<String> {
     let only = list.equal.iter().find(|(field, _)| field.ends_with("cluster_id"));
     let is_shown = |id: i64| caller.reach.has(id) && only.is_none_or(|(_, only)| *only == id.to_string());
-    incomplete(&app.survey.unscheduled(&Vec::from_iter(alive), is_shown))
-}
-
-/// `X-Incomplete`, which says why a list may be wrong or lack rows. Empty without a reason.
-pub(super) fn incomplete(reasons: &[String]) -> HeaderMap {
-    let mut text = reasons.join(". ").replace(|letter: char| !letter.is_ascii_graphic(), " ");
-    text.truncate(MAX_REASON_CHARS);
-    let mut headers = HeaderMap::new();
-    if let Some(value) = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|value| !value.is_empty()) {
-        headers.insert("x-incomplete", value);
-    }
-    headers
+    app.survey.unscheduled(&Vec::from_iter(alive), is_shown)
 }
 
 /// Fails for an offline peer, with the time or with the missing scheduler as the cause.

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use http::{HeaderMap, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, Transform};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 use super::error::ApiError;
 
 pub(super) const JSON: &str = "application/json";
+/// Proxies limit the size of a response's headers.
+const MAX_HEADER_CHARS: usize = 500;
 
 /// One operation while it is being described.
 pub(super) struct Operation<'a> {
@@ -40,6 +42,9 @@ pub(super) trait Signature<T> {
 
 /// An answer that was made of a `T`, or of an error.
 pub(super) struct Answered<T>(Response, PhantomData<fn() -> T>);
+
+/// A list, after the reasons why it may be wrong or lack rows. Any reasons become the header `X-Incomplete`.
+pub(super) struct Incomplete<T>(pub Vec<String>, pub T);
 
 /// The schema of what is read as a `T`, whole and without references.
 pub(super) fn taken<T: JsonSchema>() -> Value {
@@ -151,6 +156,22 @@ impl<T> From<Response> for Answered<T> {
 impl<T> IntoResponse for Answered<T> {
     fn into_response(self) -> Response {
         self.0
+    }
+}
+
+impl<T: Output> Output for Incomplete<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        T::describe(operation);
+        operation.header("X-Incomplete", "Why the list may be wrong or lack rows; absent if it is complete");
+    }
+}
+
+impl<T: IntoResponse> IntoResponse for Incomplete<T> {
+    fn into_response(self) -> Response {
+        let mut text = self.0.join(". ").replace(|letter: char| !letter.is_ascii_graphic(), " ");
+        text.truncate(MAX_HEADER_CHARS);
+        let value = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|value| !value.is_empty());
+        (value.map(|value| [("x-incomplete", value)]), self.1).into_response()
     }
 }
 

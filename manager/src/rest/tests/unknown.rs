@@ -26,6 +26,9 @@ impl Api {
         let request = Request::get(format!("/api/v1/{list}")).header(header::AUTHORIZATION, login);
         let (head, body) = self.exchange(request, "").await;
         assert!(head.status == 200 && body.is_array(), "{list}: {body}");
+        let path = format!("/api/v1/{}", list.split('?').next().unwrap());
+        let described = &crate::rest::openapi()["paths"][path]["get"]["responses"]["200"]["headers"];
+        assert!(described["X-Incomplete"].is_object(), "{list}: {described}");
         head.headers.get("x-incomplete").map_or("", |value| value.to_str().unwrap()).to_owned()
     }
 
