@@ -12,7 +12,7 @@ use crate::target::{Cluster, PeerKey, Target};
 const NAMED: usize = 10;
 /// Different failures that one note gives.
 const REASONS: usize = 3;
-const WITHOUT_D7Y: &str = "install d7y on the Nodes that lack it, or pass --allow-nodes-without-d7y";
+const WITHOUT_D7Y: &str = "install d7y on the Nodes that lack it, or leave them out with a selector or with `d7y preheat --allow-nodes-without-d7y`";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {

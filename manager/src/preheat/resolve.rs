@@ -17,7 +17,7 @@ use crate::manager::Manager;
 
 pub(super) const LOGIN_ADVICE: &str = "d7y lacks a login that the registry accepts: store or correct one on the console's Registries page \
     or with `d7y registry-credential create`, or name a pull secret in the chart's value pullSecrets; `d7y preheat` also sends your own \
-    login, and a tenant can use no other";
+    login from `docker login`, and a tenant can use no other";
 
 /// The one for whom a registry is asked.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

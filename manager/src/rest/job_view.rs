@@ -32,8 +32,9 @@ pub(super) struct JobView {
     /// PENDING, SUCCESS or FAILURE, as in Dragonfly. `outcome` is more exact.
     state: String,
     outcome: Outcome,
-    /// The number of peers in the job's scope that it did not reach or finish. Known once the job has ended.
-    missed_peers: usize,
+    /// The number of peers in the job's scope that it did not reach or finish. Null while it runs, and if it was cancelled or never chose
+    /// peers.
+    missed_peers: Option<usize>,
     /// The time from the job's creation until its end, or until now.
     duration_ms: u64,
     /// A copy of `args.url`.
@@ -114,6 +115,8 @@ struct MissedPeer {
 impl Listed for JobView {
     const FIELDS: &'static [&'static str] = &["id", "state", "outcome", "user_id", "bio"];
     const TIMES: &'static [&'static str] = &["url", "created_at"];
+    const COLUMNS: &'static [&'static str] =
+        &["id", "state", "outcome", "missed_peers", "user_id", "bio", "url", "created_at"];
 }
 
 /// A cluster in which a job runs.
@@ -251,7 +254,8 @@ impl JobView {
 
     fn with(job: &job::Model, placements: &[Placement]) -> Self {
         let (terms, clusters) = (Terms::of(job).unwrap_or_default(), job.cluster_ids());
-        let missed_peers = terms.missed_count();
+        let is_counted = job.state == JobState::Success || terms.holders.is_some();
+        let missed_peers = Some(terms.missed_count()).filter(|count| is_counted || *count > 0);
         let until = if job.state == JobState::Pending { Timestamp::now().0 } else { job.updated_at };
         let Terms { args, request, holders, resolution, keep_seconds, .. } = terms;
         let platform = |Variant { platforms, built_for, manifest, tasks, .. }| JobPlatform {

@@ -51,7 +51,9 @@ async fn outcome_is_the_same_in_lists_filters_and_orders() {
     };
     let outcomes = json!(["running", "done", "partial", "partial", "failed", "stopped"]);
     assert_eq!(listed("sort=id", "outcome").await, outcomes);
-    assert_eq!(listed("sort=id", "missed_peers").await, json!([0, 0, 1, 2, 1, 0]));
+    assert_eq!(listed("sort=id", "missed_peers").await, json!([null, 0, 1, 2, 1, null]));
+    let columns = &crate::rest::openapi()["paths"]["/api/v1/jobs"]["get"]["x-columns"];
+    assert!(columns.as_array().unwrap().contains(&json!("missed_peers")), "{columns}");
     for (query, ids) in [
         ("outcome=running", json!([1])),
         ("outcome=done", json!([2])),

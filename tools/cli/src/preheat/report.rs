@@ -19,7 +19,8 @@ pub fn print(jobs: &[Job], cold: usize, skipped: usize, args: &Args) -> Result<E
     let mut table = format!("{:<8} {:>7} {:>10} {:>8}  IMAGE\n", "STATE", "PEERS", "BYTES", "TIME");
     for job in jobs {
         let totals = job.totals();
-        let state = if job.answer["outcome"] == "stopped" { "stopped" } else { job.state().word() };
+        let outcome = job.answer["outcome"].as_str().filter(|it| matches!(*it, "partial" | "stopped"));
+        let state = outcome.unwrap_or(job.state().word());
         let time = job.answer["duration_ms"].as_f64().map(|millis| format!("{:.1}s", millis / 1000.0));
         let [bytes, time] = [job.figure("bytes_done").map(amount), time].map(|it| it.unwrap_or("-".into()));
         let peers = format!("{}/{}", totals.peers_done, totals.peers + totals.missed.len());

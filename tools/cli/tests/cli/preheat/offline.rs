@@ -54,7 +54,7 @@ async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
 
     drop(b);
     site.wait("peers/offline", count(1)).await;
-    site.check(&all, 0, &["done", " 2/3 ", "not reached: node-b (offline)", "d7y preheat --retry 2"]);
+    site.check(&all, 0, &["partial", " 2/3 ", "not reached: node-b (offline)", "d7y preheat --retry 2"]);
     let listed = site.wait("jobs?outcome=partial", count(1)).await;
     assert_eq!((&listed[0]["id"], &listed[0]["missed_peers"]), (&json!(2), &json!(1)));
     // The token has only the scope `jobs`. Each estimate has its peers in all, and those that are missing.
@@ -66,7 +66,7 @@ async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
         (peers.len(), peers.iter().filter(|peer| !peer["missing"].is_null()).count())
     });
     assert_eq!(Vec::from_iter(estimates), [(3, 1), (1, 0), (1, 0)]);
-    site.check(&with("50%"), 0, &["done"]);
+    site.check(&with("50%"), 0, &["partial"]);
     site.check(&with("51%"), 1, &["failed", "reached 1 of 2", "node-b (offline)"]);
     site.check(&with("0.9"), 2, &["1% to 100%"]);
 
