@@ -40,7 +40,7 @@ export const isRefusal = (error: unknown, status: number) => error instanceof Re
 
 function failure(status: number, { message, field }: { message: string; field?: string }) {
   if (status >= 502 && status <= 504) return new Unreachable(message);
-  return status >= 500 || status === 408 || status === 429 ? new Error(message) : new Refused(message, status, field);
+  return status >= 500 || [408, 424, 429].includes(status) ? new Error(message) : new Refused(message, status, field);
 }
 
 /** JSON would turn NaN into null, which often means "no limit". */

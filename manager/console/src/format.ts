@@ -2,7 +2,7 @@ import { language } from "./i18n";
 
 const digits = new Intl.NumberFormat(language, { maximumSignificantDigits: 3 });
 const dates = new Intl.DateTimeFormat(language, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
-const zones = new Intl.DateTimeFormat(language, { timeZoneName: "short" });
+const zoned = new Intl.DateTimeFormat(language, { dateStyle: "medium", timeStyle: "long", hourCycle: "h23" });
 const times = new Intl.DateTimeFormat(language, { timeStyle: "medium", hourCycle: "h23" });
 const relative = new Intl.RelativeTimeFormat(language);
 const UNITS = Object.entries({ day: 86_400, hour: 3600, minute: 60 }) as [Intl.RelativeTimeFormatUnit, number][];
@@ -17,8 +17,7 @@ export const rate = (count = 0) => `${bytes(count)}/s`;
 export const duration = (ms: number) => (ms < 1000 ? `${digits.format(ms)} ms` : `${digits.format(ms / 1000)} s`);
 export const date = (at: string | number) => dates.format(new Date(at));
 /** With the browser's time zone, for a time that is shown beside times of another zone. */
-export const zonedDate = (at: string | number) =>
-  `${date(at)} ${zones.formatToParts(new Date(at)).find(({ type }) => type === "timeZoneName")?.value}`;
+export const zonedDate = (at: string | number) => zoned.format(new Date(at));
 export function ago(seconds: number) {
   const [unit, length] = UNITS.find(([, length]) => seconds >= length) ?? ["second", 1];
   return relative.format(-Math.floor(seconds / length), unit);

@@ -165,7 +165,7 @@ export type Job = {
   user_id: number;
   state: "PENDING" | "SUCCESS" | "FAILURE";
   outcome: "running" | "done" | "partial" | "failed" | "stopped";
-  missed_peers: number;
+  missed_peers: number | null;
   duration_ms: number;
   bio: string;
   manifest: string | null;
@@ -183,6 +183,7 @@ export type Job = {
     percentage?: number;
     count?: number;
     ips?: string[];
+    pin_until?: string;
   };
   platforms: { platform: string | null; manifest: string; first_layer: number; layer_count: number }[];
   holders: { seeds: number; nodes: number } | null;

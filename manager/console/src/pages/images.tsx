@@ -7,14 +7,14 @@ import { ONCE, query, useLive, useMay, usePaged, useParam } from "../api";
 import { bytes, short, sum } from "../format";
 import { t } from "../i18n";
 import { roleOf } from "./peers";
-import { CachedContent, Causes, MAX_TASKS, PreheatedContent, RemoveContent, counted, namesFiles } from "../parts/contents";
+import { CachedContent, Causes, MAX_TASKS, PreheatedContent, counted } from "../parts/contents";
 import { type Fields, Form } from "../parts/forms";
+import { namesFiles } from "../parts/jobs";
 import { Loaded, Note, Page, Rows, Section, To, ToPeer } from "../parts/layout";
+import { RemoveButton } from "../parts/removal";
 import { TENURE } from "../parts/tenure";
 import { Strip } from "../parts/traffic";
 import type { Holders, Image, Job, Layer } from "../types";
-
-export { namesFiles };
 
 /** Only a click asks a registry: a link that somebody else has made does not. The tab remembers the click across a reload. */
 export function ImagesPage() {
@@ -132,7 +132,7 @@ function OfJob({ id }: { id: number }) {
               <Title order={2} size="h4" className="wrap">
                 {args.url}
               </Title>
-              <RemoveContent url={args.url} owner={user_id} />
+              <RemoveButton url={args.url} type={args.type} owner={user_id} />
             </Group>
             {platforms.length > 1 ? (
               // A node is complete with the layers of its own platform.

@@ -4,9 +4,9 @@ import { useLocation } from "wouter";
 import { change, query, request, useParam } from "../api";
 import { bytes, sum } from "../format";
 import { t } from "../i18n";
-import { PlatformInput, namesFiles } from "./images";
+import { PlatformInput } from "./images";
 import { Form, QUIET } from "../parts/forms";
-import { ClusterSelect, SCOPES, useStartJob } from "../parts/jobs";
+import { ClusterSelect, SCOPES, namesFiles, useStartJob } from "../parts/jobs";
 import { Failure, Page, Section } from "../parts/layout";
 import type { Image } from "../types";
 

@@ -54,7 +54,9 @@ function Actions(job: Job) {
   const [path, { args, type }, ids] = [`jobs/${job.id}`, job, job.scheduler_clusters.map(({ id }) => id)];
   const cluster = useJobClusters().last?.clusters.find(({ id }) => ids.length === 1 && id === ids[0])?.name;
   const { own_platforms, ...asked } = args;
-  const again = { type, args: { ...asked, platform: own_platforms ? "" : args.platform }, scheduler_cluster_ids: ids };
+  // A pin in the past would end a newer pin of the same content.
+  const pin_until = Date.parse(args.pin_until ?? "") > Date.now() ? args.pin_until : undefined;
+  const again = { type, args: { ...asked, platform: own_platforms ? "" : args.platform, pin_until }, scheduler_cluster_ids: ids };
   if (job.outcome === "running")
     return (
       mayChange && (
@@ -79,9 +81,7 @@ function Actions(job: Job) {
           </Text>
         </Ask>
       )}
-      {!isRemoval(job) && job.manifest && (
-        <RemoveButton url={args.url.split("#")[0]} type={args.type ?? "image"} owner={job.user_id} cluster={cluster} />
-      )}
+      {!isRemoval(job) && job.manifest && <RemoveButton url={args.url} type={args.type} owner={job.user_id} cluster={cluster} />}
     </>
   );
 }

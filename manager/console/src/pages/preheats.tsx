@@ -25,7 +25,7 @@ export function PreheatsPage() {
         )
       }
     >
-      <Schedules scopeOf={scopeOf} />
+      <Schedules />
       <Section>
         <Group>
           <NativeSelect

@@ -1,9 +1,9 @@
 import { Group, Text } from "@mantine/core";
-import type { ComponentProps } from "react";
 import { change, useLive, useMayChange } from "../api";
 import { zonedDate } from "../format";
 import { t } from "../i18n";
 import { Ask, Delete, IN_ROW } from "../parts/forms";
+import { scopeOf, useJobClusters } from "../parts/jobs";
 import { Loaded, Note, Rows, Section, To } from "../parts/layout";
 import { OutcomeBadge } from "../parts/outcome";
 import type { Job } from "../types";
@@ -18,7 +18,7 @@ type Schedule = {
   user_id: number;
   next_at: string | null;
   last_job_id: number | null;
-  last_outcome: ComponentProps<typeof OutcomeBadge>["outcome"] | null;
+  last_outcome: Job["outcome"] | null;
   last_cause: string;
 };
 
@@ -45,9 +45,9 @@ const lastRunOf = ({ last_job_id: job, last_outcome: outcome, last_cause: cause 
 );
 
 /** Nothing while there is none. */
-export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => string }) {
+export function Schedules() {
   const schedules = useLive<Schedule[]>("schedules?per_page=1000");
-  const clusters = useLive<{ clusters: { id: number; name: string }[] }>("preheat-settings").data?.clusters;
+  const clusters = useJobClusters().last?.clusters;
   const nameOf = (id: number) => clusters?.find((cluster) => cluster.id === id)?.name ?? `#${id}`;
   if (!schedules.error && !schedules.data?.length) return null;
   return (
@@ -78,7 +78,7 @@ export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => str
               [t("Times (UTC)"), (row) => <code>{row.cron}</code>],
               [t("Next run"), (row) => (row.next_at ? zonedDate(row.next_at) : t("Paused"))],
               [t("Last preheat"), lastRunOf],
-              ["", (row) => <Actions {...row} />],
+              [t("Actions"), (row) => <Actions {...row} />],
             ]}
           />
         )}

@@ -16,10 +16,6 @@ const RARELY = { refreshInterval: 30_000 };
 /** Holders that a row names. */
 const NAMED = 3;
 
-/** Harbor names an image by the URL of its manifest. */
-export const namesFiles = (name: string) =>
-  name.includes("://") && !name.startsWith("oci://") && !/\/v2\/.+\/manifests\//.test(name);
-
 /** A number of copies. It is only a lower bound while a scheduler is missing. */
 export const counted = (count: number | null, isLowerBound: boolean) =>
   count === null ? t("Unknown") : isLowerBound ? t("at least {0}", count) : count;
@@ -30,12 +26,6 @@ export function Causes({ of }: { of: string[] }) {
       {t("Not all copies can be counted: {0}", why)}
     </Alert>
   ));
-}
-
-/** A long list of files is preheated in parts, which have `#` and a number after their name. */
-export function RemoveContent({ url, ...whose }: { url: string; owner?: number; cluster?: string }) {
-  // The key closes an open dialog if another row takes this one's place.
-  return <RemoveButton key={url + whose.cluster} {...whose} url={url.split("#")[0]} type={namesFiles(url) ? "file" : "image"} />;
 }
 
 /** What was preheated, and how many peers have it now. */
@@ -67,7 +57,7 @@ export function PreheatedContent({ name }: { name: string }) {
               [t("Peers"), (row) => <div className="wrap">{named(row.holders)}</div>],
               [t("Partial copies"), (row) => counted(row.partial, false), "minor"],
               [t("Last preheat"), (row) => date(row.preheated_at), "minor"],
-              [t("Actions"), (row) => <RemoveContent url={row.url} owner={row.user_id} cluster={row.cluster} />],
+              [t("Actions"), (row) => <RemoveButton url={row.url} owner={row.user_id} cluster={row.cluster} />],
             ]}
           />
         )}

@@ -14,6 +14,10 @@ export const SCOPES: Record<string, string> = {
   ips: t("Named peers"),
 };
 
+/** Harbor names an image by the URL of its manifest. */
+export const namesFiles = (name: string) =>
+  name.includes("://") && !name.startsWith("oci://") && !/\/v2\/.+\/manifests\//.test(name);
+
 export const isRemoval = (job?: Job) => job?.type === "delete_task";
 export const scopeOf = ({ args }: Pick<Job, "args">) => (args.selector ? `${peersOf(args)} · ${args.selector}` : peersOf(args));
 

@@ -11,7 +11,7 @@ export const OUTCOMES: Record<Job["outcome"], [Tone, string]> = {
 };
 
 /** `missed` is the number of peers that a partly done job missed. */
-export function OutcomeBadge({ outcome, missed }: { outcome: Job["outcome"]; missed?: number }) {
+export function OutcomeBadge({ outcome, missed }: { outcome: Job["outcome"]; missed?: number | null }) {
   const [tone, name] = OUTCOMES[outcome];
   return <Dot tone={tone}>{outcome === "partial" && missed ? t("Partly done, {0} missed", missed) : name}</Dot>;
 }
