@@ -184,7 +184,11 @@ mod tests {
             (Of::Peer, json!({ "applications": "[{name: a, quota: 1GiB, priority: low}]" }), Ok(1)),
             (Of::Peer, json!({ "applications": [{"name": "a", "rate": "1KiB"}] }), Err("[0].rate: must be")),
             (Of::Peer, json!({ "applications": [{"name": "a"}, {"name": "a"}] }), Err("twice")),
-            (Of::Peer, json!({ "applications": [{"name": "a", "priority": "top"}] }), Err("`low`")),
+            (
+                Of::Peer,
+                json!({ "applications": [{"name": "a", "priority": "top"}] }),
+                Err("one of low, normal"),
+            ),
             (Of::Peer, json!({ "applications": [{"rate": 0}] }), Err("name: must not be empty")),
             (Of::Peer, json!({ "applications": "[{" }), Err("is not valid YAML")),
             (

@@ -67,30 +67,39 @@ impl Manager {
         let mut foreign = Vec::from_iter(intent.content.variants().iter().map(|it| &it.manifest));
         foreign.retain(|manifest| intent.is_removal && !own.iter().any(|job| job.has(manifest)));
         let now = self.clock.wall().0.unsigned_abs() / 1000;
+        let mut by_manifest: HashMap<&String, Vec<&StoredJob>> = HashMap::new();
+        for job in all.iter().filter(|job| is_removal(&job.row) || job.terms.args.pin_until.is_some()) {
+            job.manifests().for_each(|manifest| by_manifest.entry(manifest).or_default().push(job));
+        }
         for other in others {
             let StoredJob { row, terms } = other;
             let (hold, mut clusters) = (other.hold_against(intent, now), row.cluster_ids());
             clusters.retain(|cluster| intent.clusters.contains(cluster));
-            if clusters.is_empty()
-                || (hold.is_none() && !foreign.iter().any(|manifest| other.has(manifest)))
+            let mut open = Vec::from_iter(intent.content.variants());
+            open.retain(|mine| {
+                !claims.contains_key(&mine.manifest)
+                    && (hold.is_some() || (foreign.contains(&&mine.manifest) && other.has(&mine.manifest)))
+            });
+            let is_in_force = |manifest: &String| {
+                let later = by_manifest.get(manifest).map_or(&[][..], Vec::as_slice);
+                clusters.iter().any(|cluster| !later.iter().any(|job| job.ends(other, *cluster)))
+            };
+            // A schedule leaves thousands of jobs for one manifest, and these checks spare a query for each.
+            if open.is_empty()
+                || !other.manifests().any(is_in_force)
                 || (row.state == JobState::Failure && self.db.placements(row.id).await?.is_empty())
             {
                 continue;
             }
             let tasks = self.db.layers(row.id).await?;
             let content = JobContent::new(terms.resolution.clone(), row.manifest.as_deref(), tasks);
-            for (mine, theirs) in pairs(intent.content.variants(), content.variants()) {
-                let is_claimed = match hold {
+            for theirs in content.variants().iter().filter(|theirs| is_in_force(&theirs.manifest)) {
+                let claimed = open.iter().filter(|mine| match hold {
                     Some(_) => shares_pin(intent.content.tasks_of(mine), content.tasks_of(theirs)),
-                    None => mine.manifest == theirs.manifest && foreign.contains(&&mine.manifest),
-                };
-                let is_ended =
-                    |cluster: &i64| all.iter().any(|it| it.ends(other, *cluster, &theirs.manifest));
-                if is_claimed && !clusters.iter().all(is_ended) {
-                    let claim =
-                        format!("job {} of another user {} it", row.id, hold.unwrap_or("has preheated"));
-                    claims.entry(mine.manifest.clone()).or_insert(claim);
-                }
+                    None => mine.manifest == theirs.manifest,
+                });
+                let claim = format!("job {} of another user {} it", row.id, hold.unwrap_or("has preheated"));
+                claims.extend(claimed.map(|mine| (mine.manifest.clone(), claim.clone())));
             }
         }
         Ok(claims)
@@ -98,9 +107,12 @@ impl Manager {
 }
 
 impl StoredJob {
+    fn manifests(&self) -> impl Iterator<Item = &String> {
+        self.terms.resolution.variants.iter().map(|variant| &variant.manifest).chain(&self.row.manifest)
+    }
+
     fn has(&self, manifest: &str) -> bool {
-        let variants = self.terms.resolution.variants.iter().map(|variant| &variant.manifest);
-        variants.chain(&self.row.manifest).any(|own| own == manifest)
+        self.manifests().any(|own| own == manifest)
     }
 
     /// A verb for this job's pin or keep time, if the intent would shorten it. A longer pin takes nothing away.
@@ -114,22 +126,18 @@ impl StoredJob {
         (releases && self.row.state == JobState::Success && kept_until > now).then_some("keeps")
     }
 
-    /// True if this job has removed or pinned a manifest of `preheat` on all of its peers, and had the right to.
-    fn ends(&self, preheat: &Self, cluster: i64, manifest: &str) -> bool {
+    /// True if this removal or pin of a manifest of `preheat` has reached all of that job's peers, and had the right to.
+    fn ends(&self, preheat: &Self, cluster: i64) -> bool {
         let Self { row, terms } = self;
         let peers =
             |it: &Terms| (it.args.scope(), it.args.selector.clone(), it.args.pod.clone(), it.chosen.clone());
         let all_peers = (Some(Scope::AllPeers), String::new(), None, Vec::new());
-        let replaces = match is_removal(row) {
-            // The removal of another name leaves a pin in place.
-            true => terms.args.url.split('#').next().is_some_and(|name| preheat.terms.args.has_name(name)),
-            false => terms.args.pin_until.is_some(),
-        };
-        replaces
+        // The removal of another name leaves a pin in place.
+        (!is_removal(row)
+            || terms.args.url.split('#').next().is_some_and(|name| preheat.terms.args.has_name(name)))
             && row.id > preheat.row.id
             && row.state == JobState::Success
             && (row.user_id == preheat.row.user_id || !terms.is_own_only)
-            && self.has(manifest)
             && row.cluster_ids().contains(&cluster)
             && [all_peers, peers(&preheat.terms)].contains(&peers(terms))
     }
@@ -146,8 +154,4 @@ fn shares_pin(mine: &[Content], theirs: &[Content]) -> bool {
         .take(if may_be_longer { theirs.len() } else { mine.len() })
         .map(task)
         .eq(theirs.iter().map(task))
-}
-
-fn pairs<'a, T>(left: &'a [T], right: &'a [T]) -> Vec<(&'a T, &'a T)> {
-    left.iter().flat_map(|one| right.iter().map(move |other| (one, other))).collect()
 }

@@ -7,7 +7,8 @@ use std::net::IpAddr;
 use axum::Json;
 use axum::extract::{FromRequest, Request};
 use http::StatusCode;
-use schemars::JsonSchema;
+use schemars::transform::{RecursiveTransform, Transform};
+use schemars::{JsonSchema, Schema};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -41,7 +42,7 @@ impl<S: Send + Sync, T: DeserializeOwned + JsonSchema> FromRequest<S> for Sent<T
             };
             ApiError::new(why.status(), problem)
         })?;
-        let schema = taken::<T>();
+        let schema = body_schema::<T>();
         if fit(&mut value, &schema)
             && let Ok(parsed) = serde_json::from_str(&value.to_string())
         {
@@ -51,6 +52,33 @@ impl<S: Send + Sync, T: DeserializeOwned + JsonSchema> FromRequest<S> for Sent<T
             .unwrap_or_else(|| Fault::new("", "has a value in the wrong format; see /api/v1/openapi.json"));
         Err(fault.with_status(StatusCode::UNPROCESSABLE_ENTITY))
     }
+}
+
+/// A schema's transform for a request of other programs: the keys in `words` may have any value, and other unknown keys are refused.
+pub(super) fn ignoring(words: &'static str) -> impl FnMut(&mut Schema) {
+    move |schema: &mut Schema| {
+        schema.insert("additionalProperties".to_owned(), false.into());
+        let known = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
+        for key in words.split_whitespace() {
+            known[key] = json!({ "deprecated": true, "description": "Ignored. Harbor or Dragonfly's clients send it." });
+        }
+    }
+}
+
+/// A body that refuses unknown keys refuses them in its nested objects too. Their types cannot say so, because they are also stored.
+fn body_schema<T: JsonSchema>() -> Value {
+    fn close(schema: &mut Schema) {
+        if schema.get("properties").is_some() {
+            schema.ensure_object().entry("additionalProperties").or_insert(false.into());
+        }
+    }
+    let mut value = taken::<T>();
+    if value["additionalProperties"] == false
+        && let Ok(schema) = <&mut Schema>::try_from(&mut value)
+    {
+        RecursiveTransform(close).transform(schema);
+    }
+    value
 }
 
 impl Fault {
@@ -162,14 +190,15 @@ fn dotted(parent: &str, key: &str) -> String {
     if parent.is_empty() { format!("{key:.64}") } else { format!("{parent}.{key:.64}") }
 }
 
-/// Returns false if the value has a list in place of a struct.
+/// Returns false if the value has a list in place of a struct, or a key that the schema refuses.
 fn fit(value: &mut Value, schema: &Value) -> bool {
     match value {
         Value::Array(_) if schema.get("properties").is_some() => false,
         Value::Array(items) => items.iter_mut().all(|item| fit(item, &schema["items"])),
-        Value::Object(fields) => {
-            fields.iter_mut().all(|(name, field)| fit(field, &schema["properties"][name]))
-        }
+        Value::Object(fields) => fields.iter_mut().all(|(name, field)| {
+            let known = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+            *known != false && fit(field, known)
+        }),
         Value::Number(number) if number.is_f64() => {
             // Rust writes a whole one without its point.
             *number =
@@ -183,6 +212,6 @@ fn fit(value: &mut Value, schema: &Value) -> bool {
 impl<T: JsonSchema> Input for Sent<T> {
     fn describe(operation: &mut Operation<'_>) {
         operation.object["requestBody"] =
-            json!({ "required": true, "content": { JSON: { "schema": taken::<T>() } } });
+            json!({ "required": true, "content": { JSON: { "schema": body_schema::<T>() } } });
     }
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::access::{Call, Caller};
 use super::applications;
 use super::audit::{self, Changed};
-use super::body::Sent;
+use super::body::{Sent, ignoring};
 use super::dependents::{self, Dependent, DependentKind, Dependents};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
@@ -59,9 +59,9 @@ impl Listed for ClusterView {
     const FIELDS: &'static [&'static str] = &["id", "name", "is_default", "preheats", "schedule", "bio"];
 }
 
-/// A new cluster. The deprecated keys are those that Dragonfly's clients send, and are ignored.
+/// A new cluster.
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[schemars(transform = ignoring("is_default peer_cluster_config scheduler_cluster_config seed_peer_cluster_config"))]
 pub(super) struct NewCluster {
     /// 1 to 64 letters, digits, '.', '_' and '-'.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
@@ -72,18 +72,6 @@ pub(super) struct NewCluster {
     bio: String,
     /// Rules that assign nodes to this cluster, unless they name a cluster themselves.
     scopes: Option<Scopes>,
-    #[serde(rename = "is_default")]
-    #[schemars(extend("deprecated" = true))]
-    _is_default: Option<bool>,
-    #[serde(rename = "scheduler_cluster_config")]
-    #[schemars(extend("deprecated" = true))]
-    _scheduler_cluster_config: Option<BTreeMap<String, Value>>,
-    #[serde(rename = "seed_peer_cluster_config")]
-    #[schemars(extend("deprecated" = true))]
-    _seed_peer_cluster_config: Option<BTreeMap<String, Value>>,
-    #[serde(rename = "peer_cluster_config")]
-    #[schemars(extend("deprecated" = true))]
-    _peer_cluster_config: Option<BTreeMap<String, Value>>,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]

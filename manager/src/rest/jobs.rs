@@ -17,13 +17,12 @@ use serde_json::json;
 
 use super::access::{Call, Caller, ONLY_PREHEATS};
 use super::audit::{self, Change, Changed};
-use super::body::Sent;
+use super::body::{Sent, ignoring};
 use super::error::ApiError;
 use super::file_lookup;
 use super::files;
 use super::job_view::JobView;
 use super::listing::Listing;
-use super::other_keys::OtherKeys;
 use super::pages::Paged;
 use super::preheated;
 use crate::manager::App;
@@ -41,8 +40,9 @@ const IGNORED_ARGS: &str = "application concurrent_count concurrent_peer_count c
     content_for_calculating_task_id enable_task_id_based_blob_digest filter filteredQueryParams \
     filtered_query_params hdfs load_to_cache object_storage own_platforms piece_length tag task_id urls";
 
-/// A new job. Further keys that Harbor and Dragonfly's clients send are ignored, and all others are refused.
+/// A new job.
 #[derive(Default, Deserialize, JsonSchema)]
+#[schemars(transform = ignoring(IGNORED_KEYS))]
 pub(super) struct JobRequest {
     /// Description.
     #[schemars(length(max = MAX_BIO_CHARS))]
@@ -60,13 +60,11 @@ pub(super) struct JobRequest {
     clusters: Vec<String>,
     /// Makes this job one of several that are judged together.
     request: Option<RequestPart>,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    other: OtherKeys,
 }
 
 /// The content to preheat and the target peers.
 #[derive(Default, Deserialize, JsonSchema)]
+#[schemars(transform = ignoring(IGNORED_ARGS))]
 struct ArgsRequest {
     /// `image` or `file`. Default: `image`.
     #[serde(rename = "type", default)]
@@ -112,19 +110,14 @@ struct ArgsRequest {
     timeout: u64,
     #[serde(flatten)]
     login: BroughtLogin,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    other: OtherKeys,
 }
 
 /// A registry login for the new job. It is deleted when the job ends.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(transform = ignoring(""))]
 pub(super) struct RetryRequest {
     #[serde(flatten)]
     login: BroughtLogin,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    other: OtherKeys,
 }
 
 /// A registry login for this job only. It is deleted when the job ends.
@@ -251,8 +244,6 @@ pub(super) async fn create(
 
 /// Makes a job that begins at once.
 pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> Result<job::Model, ApiError> {
-    request.other.refuse("", IGNORED_KEYS)?;
-    request.args.other.refuse("args.", IGNORED_ARGS)?;
     // All pipelines are one user, so ownership would not protect them from each other.
     if caller.is_pipeline() && (request.kind == REMOVAL || request.args.pin_until.is_some()) {
         return Err(ApiError::forbidden(ONLY_PREHEATS));
@@ -290,9 +281,8 @@ async fn start(app: &App, caller: &Caller, wish: Wish) -> Result<job::Model, Api
 pub(super) async fn retry(
     Call { app, caller }: Call,
     Path(id): Path<i64>,
-    Sent(RetryRequest { login, other }): Sent<RetryRequest>,
+    Sent(RetryRequest { login }): Sent<RetryRequest>,
 ) -> Changed<Json<JobView>> {
-    other.refuse("", "")?;
     let ended = find(&app, &caller, id).await?;
     caller.may_change("job", ended.user_id)?;
     let wish = Wish { login: login.check()?, ..app.rest_of(&ended).await? };

@@ -26,7 +26,6 @@ mod login;
 mod members;
 mod offline;
 mod openapi;
-mod other_keys;
 mod pages;
 mod parameters;
 mod preheated;

@@ -1,6 +1,7 @@
 //! Checks the path and the query of each request against the parameters that its route has in the OpenAPI document.
 //!
-//! An unknown query parameter is refused, because ignoring a misspelt filter or option would give more than was asked for.
+//! A change with an unknown query parameter is refused, because ignoring a misspelt option could do more than was asked for. A read ignores
+//! it, because clients add their own, such as `_=123` against caches.
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -31,10 +32,6 @@ fn path_fault(path: &str, uri: &Uri) -> Option<Fault> {
 
 fn query_fault(path: &str, method: &Method, uri: &Uri) -> Option<Fault> {
     let operation = &super::openapi()["paths"][path][method.as_str().to_lowercase()];
-    // Health probes and sign-in pages carry parameters of other programs.
-    if operation["x-permission"] == "open" {
-        return None;
-    }
     let mut schema = json!({ "properties": {}, "required": [], "additionalProperties": false });
     for parameter in operation["parameters"].as_array()?.iter().filter(|it| it["in"] == "query") {
         schema["properties"][parameter["name"].as_str()?] = parameter["schema"].clone();
@@ -44,8 +41,7 @@ fn query_fault(path: &str, method: &Method, uri: &Uri) -> Option<Fault> {
     }
     let mut given = Map::new();
     for (key, text) in url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
-        // Clients add `_=123` against caches, and Dragonfly's list jobs with `type=preheat`.
-        if key.starts_with('_') || (key == "type" && text == "preheat" && path.ends_with("/jobs")) {
+        if method.is_safe() && schema["properties"].get(&*key).is_none() {
             continue;
         }
         let typed = match schema["properties"][&*key]["type"].as_str() {

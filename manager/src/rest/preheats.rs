@@ -12,25 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Call;
 use super::audit::Changed;
-use super::body::Sent;
+use super::body::{Sent, ignoring};
 use super::error::ApiError;
 use super::jobs::{self, JobRequest};
-use super::other_keys::OtherKeys;
 use super::pages::time;
 
-/// The further keys of Harbor and of Dragonfly 1.
-const IGNORED_KEYS: &str = "digest extra_attrs filter identifier image scope tag type";
-
-/// The image to preheat. Further keys that Harbor and Dragonfly's clients send are ignored, and all others are refused.
+/// The image to preheat.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(transform = ignoring("digest extra_attrs filter identifier image scope tag type"))]
 pub(super) struct Image {
     /// URL of the image's manifest.
     url: String,
     /// Only `Authorization` is used.
     headers: Option<HashMap<String, Secret>>,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    other: OtherKeys,
 }
 
 /// The id of a job.
@@ -56,7 +50,6 @@ pub(super) struct OldJob {
 }
 
 pub(super) async fn create(Call { app, caller }: Call, Sent(image): Sent<Image>) -> Changed<Json<OldJobId>> {
-    image.other.refuse("", IGNORED_KEYS)?;
     let job = jobs::add(&app, &caller, JobRequest::preheat(image.url, image.headers)).await?;
     Ok((jobs::made(&job), Json(OldJobId { id: job.id.to_string() })))
 }

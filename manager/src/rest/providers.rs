@@ -158,9 +158,12 @@ pub(super) async fn change(
     Ok((audit::changed(view(&before), &after), Tagged(after)))
 }
 
-pub(super) async fn dependents(State(app): State<App>, Path(id): Path<i64>) -> Result<Dependents, ApiError> {
+pub(super) async fn dependents(
+    Call { app, caller }: Call,
+    Path(id): Path<i64>,
+) -> Result<Dependents, ApiError> {
     let row = find(&app, id).await?;
-    Ok(Json(dependents_of(&app, &row).await?))
+    Ok(Json(dependents_of(&app, &caller, &row).await?))
 }
 
 pub(super) async fn delete(
@@ -170,21 +173,37 @@ pub(super) async fn delete(
 ) -> Changed<Dependents> {
     let before = to_change(&app, &caller, id).await?;
     version.seen(&before, &view(&before))?;
-    let gone = dependents_of(&app, &before).await?;
+    let gone = dependents_of(&app, &caller, &before).await?;
     if !app.db.remove_provider(id, Some(&before)).await? {
         return Err(ApiError::missing("OIDC provider", id));
     }
     dependents::deleted(view(&before), gone)
 }
 
-async fn dependents_of(app: &App, row: &provider::Model) -> Result<Vec<Dependent>, ApiError> {
-    let users = users_of(app, row).await?;
+async fn dependents_of(
+    app: &App,
+    caller: &Caller,
+    row: &provider::Model,
+) -> Result<Vec<Dependent>, ApiError> {
+    let users = managed_users(app, caller, row).await?;
     let owned = dependents::of(app, Owners::Provider(&row.name)).await?;
     Ok(users.into_iter().map(|user| DependentKind::User.named(user.name)).chain(owned).collect())
 }
 
-async fn users_of(app: &App, row: &provider::Model) -> Result<Vec<user::Model>, ApiError> {
-    Ok(app.db.users().await?.into_iter().filter(|user| user.provider.as_ref() == Some(&row.name)).collect())
+/// The provider's users, if the caller may manage them all.
+async fn managed_users(
+    app: &App,
+    caller: &Caller,
+    row: &provider::Model,
+) -> Result<Vec<user::Model>, ApiError> {
+    let (mut users, mut checked) = (app.db.users().await?, HashSet::new());
+    users.retain(|user| user.provider.as_ref() == Some(&row.name));
+    for user in &users {
+        if checked.insert((user.role.clone(), user.clusters.is_some())) {
+            roles::may_manage(app, caller, user).await?;
+        }
+    }
+    Ok(users)
 }
 
 /// Who changes anything of a provider decides who gets its roles, and so has to have them all.
@@ -193,12 +212,7 @@ async fn to_change(app: &App, caller: &Caller, id: i64) -> Result<provider::Mode
     for mapping in mappings(&row) {
         roles::to_give(app, caller, &mapping.role).await?;
     }
-    let mut checked = HashSet::new();
-    for user in users_of(app, &row).await? {
-        if checked.insert((user.role.clone(), user.clusters.is_some())) {
-            roles::may_manage(app, caller, &user).await?;
-        }
-    }
+    managed_users(app, caller, &row).await?;
     Ok(row)
 }
 

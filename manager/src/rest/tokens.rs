@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{Call, Caller, Credential};
 use super::audit::{self, Changed};
-use super::body::Sent;
+use super::body::{Sent, ignoring};
 use super::dependents::{self, Dependent, DependentKind, Dependents};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
@@ -26,7 +26,7 @@ const MAX_NAME_CHARS: usize = 64;
 const PREFIX_CHARS: usize = 12;
 
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[schemars(transform = ignoring("bio"))]
 pub(super) struct TokenRequest {
     /// A name that describes the token's purpose.
     #[schemars(length(min = 1, max = MAX_NAME_CHARS))]
@@ -40,10 +40,6 @@ pub(super) struct TokenRequest {
     /// For Dragonfly's clients. It must be the caller's id.
     #[schemars(extend("deprecated" = true))]
     user_id: Option<i64>,
-    /// For Dragonfly's clients. It is ignored.
-    #[serde(rename = "bio")]
-    #[schemars(extend("deprecated" = true))]
-    _bio: Option<String>,
 }
 
 /// A personal access token, without its secret.

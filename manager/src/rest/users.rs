@@ -181,8 +181,13 @@ pub(super) async fn change(
     Ok((audit::changed(view(&before), view(&user)), Tagged(view(&user))))
 }
 
-pub(super) async fn dependents(State(app): State<App>, Path(id): Path<i64>) -> Result<Dependents, ApiError> {
+/// The list names tokens and schedules, so it is only for a caller who may delete them.
+pub(super) async fn dependents(
+    Call { app, caller }: Call,
+    Path(id): Path<i64>,
+) -> Result<Dependents, ApiError> {
     let user = find(&app, id).await?;
+    roles::may_manage(&app, &caller, &user).await?;
     Ok(Json(dependents::of(&app, Owners::User(user.id)).await?))
 }
 

@@ -91,6 +91,8 @@ async fn a_user_with_more_rights_cannot_be_changed_in_any_way() {
         (format!("PATCH {user}"), json!({ "role": "hr", "clusters": [1] })),
         (format!("POST {user}/password"), json!({})),
         (format!("DELETE {user}"), json!({})),
+        (format!("GET {user}/dependents"), json!({})),
+        ("GET oidc-providers/1/dependents".to_owned(), json!({})),
         (format!("DELETE sessions/{session}"), json!({})),
         ("DELETE personal-access-tokens/1".to_owned(), json!({})),
         (format!("PATCH {role}"), json!({ "permissions": ["users"] })),

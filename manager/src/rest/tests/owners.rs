@@ -120,8 +120,7 @@ async fn job_with_an_unknown_key_is_refused_and_keys_of_dragonfly_are_ignored() 
         ("POST /preheats", json!({ "url": "app", "clusters": ["east"] }), "clusters"),
         ("POST jobs/1/retry", json!({ "ips": ["node-1-0"] }), "ips"),
     ] {
-        let answer = api.expect(422, request, &root, body).await;
-        assert!(answer["message"].as_str().unwrap().contains(&format!("{key:?}")), "{answer}");
+        assert_eq!(api.expect(422, request, &root, body).await["field"], key);
     }
     assert_eq!(api.get("jobs", &root).await, json!([]));
     let args = json!({

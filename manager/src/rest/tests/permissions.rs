@@ -192,7 +192,7 @@ const OWNED: &[(&str, Needs)] = &[
     ("DELETE /api/v1/schedules/{id}", Needs::Word("all-jobs")),
     ("GET /api/v1/users/{id}", Needs::Nothing),
     ("GET /api/v1/users/{id}/sessions", Needs::Nothing),
-    ("GET /api/v1/users/{id}/dependents", Needs::Nothing),
+    ("GET /api/v1/users/{id}/dependents", Needs::Root),
     ("PATCH /api/v1/users/{id}", Needs::Root),
     ("DELETE /api/v1/users/{id}", Needs::Root),
     ("POST /api/v1/users/{id}/password", Needs::Root),

@@ -47,19 +47,32 @@ async fn every_body_but_a_webhooks_refuses_an_unknown_key_by_name() {
     api.expect(200, "POST applications", &root, json!({ "name": "a" })).await;
     for route in routes().operations() {
         let operation = &openapi()["paths"][&route.path][route.method.as_str().to_lowercase()];
-        let is_webhook = ["oapi.pushed", "harbor.preheat"].contains(&route.name.as_str());
-        if operation.get("requestBody").is_none() || is_webhook {
+        if operation.get("requestBody").is_none() || route.name == "oapi.pushed" {
             continue;
         }
-        // A job's keys are checked once its required fields are there.
-        let body = match route.path.ends_with("/jobs") {
-            true => json!({ "type": "preheat", "args": { "url": "app" }, "misspelt": SECRET }),
-            false => json!({ "misspelt": SECRET }),
-        };
+        let body = json!({ "misspelt": SECRET });
         let request = format!("{} {}", route.method, route.path.replace("{id}", "1").replace("{name}", "a"));
         let refused = api.expect(422, &request, &root, body).await.to_string();
         assert!(refused.contains("misspelt") && !refused.contains(SECRET), "{request}: {refused}");
     }
+}
+
+#[tokio::test]
+async fn a_nested_unknown_key_is_refused_and_all_keys_of_the_cli_are_accepted() {
+    let (api, root) = jobs::site(1).await;
+    let version = d7y_types::FileVersion { bytes: Some(1), entity_tag: "a".into(), ..Default::default() };
+    let file = d7y_types::FileRef::new("https://files.example/a".to_owned(), version);
+    let pod = json!({ "tolerations": [{ "key": "gpu", "tolerationSeconds": 5 }], "requests": { "cpu": 1 } });
+    let args = json!({ "type": "file", "url": "a", "files": [file], "pod": pod });
+    let job = json!({ "type": "preheat", "args": args, "request": { "id": "a", "jobs": 1, "number": 1 } });
+    for parent in ["request", "args.pod", "args.files.0", "args.files.0.version"] {
+        let mut job = job.clone();
+        job.pointer_mut(&format!("/{}", parent.replace('.', "/"))).unwrap()["misspelt"] = json!(1);
+        assert_eq!(api.expect(422, "POST jobs", &root, job).await["field"], format!("{parent}.misspelt"));
+    }
+    let nodes = json!({ "workloads": [{ "pod": { "request": {} } }] });
+    assert_eq!(api.expect(422, "POST preheat-nodes", &root, nodes).await["field"], "workloads.0.pod.request");
+    api.expect(200, "POST jobs", &root, job).await;
 }
 
 #[tokio::test]
@@ -106,13 +119,12 @@ async fn a_malformed_value_gets_a_plain_sentence_with_its_field() {
 }
 
 #[tokio::test]
-async fn an_unknown_query_parameter_is_refused_before_anything_is_done() {
+async fn a_change_with_an_unknown_query_parameter_is_refused_before_anything_is_done() {
     let (api, root) = Api::with_root().await;
     for (request, field) in [
-        ("GET users?rol=guest", "rol"),
-        ("GET live/peers?clusters=1", "clusters"),
-        ("GET audits/export?since=5", "since"),
         ("DELETE users/2?dry_run=true", "dry_run"),
+        ("DELETE users/2?_dry_run=true", "_dry_run"),
+        ("POST applications?clusters=east", "clusters"),
     ] {
         assert_eq!(api.expect(400, request, &root, Value::Null).await["field"], field);
     }
