@@ -20,6 +20,7 @@ use crate::manager::{self, Api, Place, Refused};
 
 const MAX_LIFE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 const TOKENS: &str = "/api/v1/personal-access-tokens";
+const DEFAULT_SCOPES: [&str; 2] = ["jobs", "all-jobs"];
 /// Beside the login: a copy of the CA file that it was made with.
 const AUTHORITY_FILE: &str = "manager-ca.pem";
 
@@ -38,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "PATH")]
     ca_file: Option<PathBuf>,
     /// What the token may access as far as your role allows, such as jobs or clusters, or all for everything. Can be repeated
-    #[arg(long, value_name = "RESOURCE", default_values = ["jobs", "all-jobs"])]
+    #[arg(long, value_name = "RESOURCE", default_values = DEFAULT_SCOPES)]
     scope: Vec<String>,
     /// Lifetime of the token, or never. A token that expires cannot create users, roles or providers; use --as-user on those commands
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = end)]
@@ -93,9 +94,16 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = format!("d7y login {}", host.trim());
     let name: String = name.trim_end().chars().take(64).collect();
-    let scopes = if args.scope == ["all"] { &[][..] } else { &args.scope };
-    let wanted = json!({ "name": name, "scopes": scopes, "expired_at": until });
-    let made = api.post(TOKENS, &wanted).await.context("the login failed")?;
+    let mut scopes = if args.scope == ["all"] { &[][..] } else { &args.scope };
+    let wanted = |scopes: &[String]| json!({ "name": name, "scopes": scopes, "expired_at": until });
+    let mut made = api.post(TOKENS, &wanted(scopes)).await;
+    // A manager of 0.5.0 does not know `all-jobs`, which is part of its `jobs`.
+    let refused = made.as_ref().err().and_then(|error| error.downcast_ref::<Refused>());
+    if args.scope == DEFAULT_SCOPES && refused.is_some_and(|it| it.status == 400) {
+        scopes = &scopes[..1];
+        made = api.post(TOKENS, &wanted(scopes)).await;
+    }
+    let made = made.context("the login failed")?;
     let token = made["token"].as_str().context("the manager's response has no token")?.to_owned();
     if let Some(certificates) = &certificates {
         save(&path.with_file_name(AUTHORITY_FILE), certificates)?;
