@@ -1,22 +1,9 @@
 // Parts of walk.js: events, clusters, hosts and settings.
 
 import assert from "node:assert/strict";
+import { BY_AN_EVENT } from "./browser.js";
 
-/** As somebody else, of whom the page knows nothing. */
-export const elsewhere = (page, method, path, body) =>
-  page.evaluate(
-    async ([method, path, body]) => {
-      const { csrf_token } = JSON.parse(localStorage.getItem("d7y.session"));
-      const headers = { "X-CSRF-Token": csrf_token, "Content-Type": "application/json" };
-      return (await fetch(`/api/v1/${path}`, { method, headers, body: JSON.stringify(body) })).json();
-    },
-    [method, path, body],
-  );
-
-/** Sooner than the page would ask by itself while it listens. */
-const BY_AN_EVENT = { timeout: 45_000 };
-
-export async function listen({ page, see }) {
+export async function listen({ page, see, elsewhere }) {
   const [context, streams] = [page.context(), []];
   const count = (request) => request.url().endsWith("/live/events") && streams.push(request);
   await see(/^Live$/);
@@ -24,14 +11,14 @@ export async function listen({ page, see }) {
   tab.on("request", count);
   await tab.goto("/console/registries");
   await see(/^Live$/, tab);
-  await elsewhere(page, "POST", "clusters", { name: "gpu" });
+  await elsewhere("POST", "clusters", { name: "gpu" });
   await tab.getByRole("link", { name: "Peers" }).click();
   await tab.locator("option", { hasText: "gpu" }).waitFor({ state: "attached", ...BY_AN_EVENT });
   assert.equal(streams.length, 0, "the tabs of a browser share a stream");
   await tab.close();
 }
 
-export async function keepClusters({ page, dialog, role, see, follow, press, submit, judge, visit }) {
+export async function keepClusters({ page, dialog, role, see, follow, press, submit, elsewhere, judge, visit }) {
   await follow("Overview");
   await follow("gpu");
   await page.getByLabel("Networks").fill("10.7.0.0/16\n\n");
@@ -41,7 +28,7 @@ export async function keepClusters({ page, dialog, role, see, follow, press, sub
   await page.getByLabel("applications 1 name").fill("training");
   await page.getByLabel("applications 1 priority").selectOption("low");
   const path = `clusters/${page.url().split("/").at(-1)}`;
-  await elsewhere(page, "PATCH", path, { bio: "theirs", scopes: { cidrs: ["10.9.0.0/16"], idc: "fra1" } });
+  await elsewhere("PATCH", path, { bio: "theirs", scopes: { cidrs: ["10.9.0.0/16"], idc: "fra1" } });
   await see("theirs");
   await judge("cluster-edited");
   await press("Review changes");
@@ -53,7 +40,7 @@ export async function keepClusters({ page, dialog, role, see, follow, press, sub
   await judge("cluster-difference");
   await press("Apply");
   await dialog.waitFor({ state: "hidden" });
-  const { bio, scopes, preheats, peer_cluster_config: keys } = await elsewhere(page, "GET", path);
+  const { bio, scopes, preheats, peer_cluster_config: keys } = await elsewhere("GET", path);
   assert.deepEqual([bio, scopes.idc, scopes.cidrs, preheats], ["theirs", "fra1", ["10.7.0.0/16", "10.9.0.0/16"], false]);
   assert.deepEqual(JSON.parse(keys.applications), [{ name: "training", priority: "low" }]);
   assert.deepEqual(JSON.parse(keys["proxy.block"]), ["^https://bad\\.example/"]);
@@ -72,13 +59,13 @@ export async function keepClusters({ page, dialog, role, see, follow, press, sub
   await role("link", "gpu").waitFor({ state: "hidden" });
 }
 
-export async function keepHosts({ page, dialog, role, see, row, follow, press, secretOf, visit }) {
+export async function keepHosts({ dialog, role, see, row, follow, press, secretOf, elsewhere, visit }) {
   await follow("Hosts");
   assert.match(await secretOf("New join token", { name: "node-9" }), /^d7yj_/);
   await press("Revoke", row("node-9"));
   await press("Revoke", dialog);
   await row("node-9").waitFor({ state: "hidden" });
-  await elsewhere(page, "POST", "join-tokens", { roles: ["seed"], cluster: "*", uses: 4242 });
+  await elsewhere("POST", "join-tokens", { roles: ["seed"], cluster: "*", uses: 4242 });
   await row("4242").waitFor(BY_AN_EVENT);
   await visit("hosts");
   await follow("Settings");

@@ -1,9 +1,8 @@
 // Run by manager/tests/it/oidc.rs, which has the manager. With D7Y_SCREENSHOTS=DIRECTORY it keeps pictures.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { AxeBuilder } from "@axe-core/playwright";
-import { chromium } from "playwright-core";
+import { launch, openWindow, rig } from "./browser.js";
 import { newKey, startProvider } from "./provider.js";
 
 const [port, executablePath] = process.argv.slice(2);
@@ -12,7 +11,6 @@ const { D7Y_PASSWORD, D7Y_SCREENSHOTS } = process.env;
 const manager = `http://localhost:${port}`;
 const SECRET = "the-clients-secret";
 
-process.stdin.on("end", () => process.exit(1)).resume();
 const client = { client_id: "d7y", client_secret: SECRET };
 const redirect_uris = ["corp", "other"].map((name) => `${manager}/console/sign-in/${name}`);
 const [corp, other] = [await startProvider({ ...client, redirect_uris }), await startProvider({ ...client, redirect_uris })];
@@ -128,8 +126,7 @@ async function liesAreRefused() {
 
 async function aCodeIsGoodOnceAndInItsOwnBrowser() {
   const [mine, theirs] = [await visitProvider("b"), await visitProvider("b")];
-  console.log("kill the manager and start it");
-  await once(process.stdin, "data");
+  await rig("kill the manager and start it");
   for (const wrong of [
     { state: theirs.state },
     { cookie: null },
@@ -142,14 +139,10 @@ async function aCodeIsGoodOnceAndInItsOwnBrowser() {
 }
 
 async function inABrowser() {
-  const browser = await chromium.launch({ executablePath, args: ["--no-proxy-server"] });
-  const context = await browser.newContext({ baseURL: manager, locale: "en-GB", reducedMotion: "reduce" });
-  context.setDefaultTimeout(120_000);
-  const page = await context.newPage();
-  const press = (name, within = page) => within.getByRole("button", { name, exact: true }).first().click();
-  const dialog = page.getByRole("dialog");
+  const browser = await launch(executablePath);
+  const { page, dialog, press, open, settle } = await openWindow(browser, manager);
   const judge = async (name) => {
-    await page.waitForFunction(() => !document.querySelector("[aria-busy], [data-loading]") && !document.getAnimations().length);
+    await settle();
     const { violations } = await new AxeBuilder({ page }).setLegacyMode().options({ preload: false }).analyze();
     assert.deepEqual(
       violations
@@ -172,7 +165,7 @@ async function inABrowser() {
   await page.getByRole("link", { name: "corp:cat" }).waitFor();
   assert.equal(page.url(), `${manager}/console/users?search=corp`);
   await judge("users");
-  await press("New user");
+  await open("New user");
   await dialog.getByLabel("Name").fill("corporal");
   await dialog.getByLabel("Cluster access").selectOption("Selected clusters (tenant)");
   await dialog.getByLabel("default").check();
@@ -183,7 +176,7 @@ async function inABrowser() {
   await page.getByRole("link", { name: "corp:cat" }).click();
   await page.getByText("Current session").waitFor();
   await page.getByRole("link", { name: "Tokens" }).click();
-  await press("New token");
+  await open("New token");
   await dialog.getByLabel("Name").fill("ci");
   await dialog.getByLabel("Audit").selectOption("Read");
   await press("Create");
@@ -191,7 +184,7 @@ async function inABrowser() {
   await press("Close");
   await page.getByRole("row", { name: `ci ${prefix} corp:cat Preheats and schedules Audit (read) Unused` }).waitFor();
   await page.getByRole("link", { name: "Roles" }).click();
-  await press("Edit", page.getByRole("row", { name: /^ops/ }));
+  await open("Edit", page.getByRole("row", { name: /^ops/ }));
   await dialog.getByLabel("Clusters").selectOption("Read");
   await judge("role");
   await press("Save");
@@ -199,7 +192,7 @@ async function inABrowser() {
   await page.getByRole("link", { name: "Providers" }).click();
   await page.getByRole("heading", { name: "corp" }).waitFor();
   await judge("providers");
-  await press("Edit");
+  await open("Edit");
   await dialog.locator('[name="mappings.1.group"]').fill("crew");
   await judge("provider");
   await press("Save");

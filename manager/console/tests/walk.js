@@ -1,60 +1,20 @@
 // Run by tests/e2e/privileged/console.rs, which has the cluster. With D7Y_SCREENSHOTS=DIRECTORY it keeps a picture of each page.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { AxeBuilder } from "@axe-core/playwright";
-import { chromium } from "playwright-core";
+import { PATIENCE_MS, faults, launch, openWindow, rig, runAndExit } from "./browser.js";
 import { keepClusters, keepHosts, listen, seeAnIllDatabase } from "./clusters.js";
-import { pageThroughAThousandRows } from "./tables.js";
+import { fillPreheat, loseTheScheduler, operate, retry, scheduleAMissingTag } from "./operations.js";
+import { fitRowButtons, pageThroughAThousandRows } from "./tables.js";
 
 const [executablePath, baseURL, image] = process.argv.slice(2);
 const { D7Y_PASSWORD, D7Y_SCREENSHOTS } = process.env;
-/** Only a failure waits so long. */
-const PATIENCE_MS = 120_000;
 
-process.stdin.on("end", () => process.exit(1)).resume();
-const browser = await chromium.launch({ executablePath, args: ["--no-proxy-server"] });
-const context = await browser.newContext({
-  baseURL,
-  ignoreHTTPSErrors: true,
-  locale: "en-GB",
-  reducedMotion: "reduce",
-  viewport: { width: 1440, height: 900 },
-});
-context.setDefaultTimeout(PATIENCE_MS);
-const page = await context.newPage();
-const [faults, visited] = [[], new Map()];
-page.on("pageerror", (error) => faults.push(error.message));
-page.on(
-  "console",
-  (line) => line.type() === "error" && !line.text().startsWith("Failed to load resource") && faults.push(line.text()),
-);
-
-const dialog = page.getByRole("dialog");
-const role = (kind, name, within = page) => within.getByRole(kind, { name, exact: true }).first();
-const see = (text, within = page) => within.getByText(text).first().waitFor();
-const row = (hasText) => page.getByRole("row").filter({ hasText });
-const follow = (name) => role("link", name).click();
-const press = (name, within) => role("button", name, within).click();
-const rig = async (order) => {
-  console.log(order);
-  return String(await once(process.stdin, "data"));
-};
-
-async function submit(within, fields) {
-  if (within === dialog) await dialog.locator("[data-autofocus]:focus").waitFor();
-  for (const [name, value] of Object.entries(fields)) await within.locator(`input[name=${name}]`).fill(value);
-  await within.locator("[type=submit]").click();
-}
-
-async function secretOf(button, fields) {
-  await press(button);
-  await submit(dialog, fields);
-  const secret = await dialog.locator("code").innerText();
-  await press("Close");
-  return secret;
-}
+const browser = await launch(executablePath);
+const ui = { ...(await openWindow(browser, baseURL)), image, judge, visit, checkRowButtons };
+const { page, dialog, role, see, row, follow, press, open, submit, secretOf, settle } = ui;
+const [visited, withRowButtons] = [new Map(), new Set()];
 
 /** The audit is most of this test's CPU time, so only `cargo xtask test --full` runs it on every view. */
 const AUDIT_EVERY = process.env.D7Y_TEST_FULL_SIZE ? 1 : 10;
@@ -71,10 +31,7 @@ async function auditAccessibility(name) {
 
 /** What holds for every page. */
 async function judge(name) {
-  await page.locator("h1").waitFor();
-  await page.waitForFunction(
-    () => !document.querySelector("[aria-busy], [data-loading]") && document.getAnimations().length === 0,
-  );
+  await settle();
   if (judged++ % AUDIT_EVERY === 0) await auditAccessibility(name);
   if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth))
     faults.push(`${name} is wider than the screen`);
@@ -83,9 +40,14 @@ async function judge(name) {
   await page.screenshot({ path: `${D7Y_SCREENSHOTS}/${name}.png`, fullPage: true, caret: "initial" });
 }
 
+async function checkRowButtons(name) {
+  if ((await fitRowButtons(page, name)) > 0) withRowButtons.add(name);
+}
+
 async function visit(name) {
   visited.set(name, page.url());
   await judge(name);
+  await checkRowButtons(name);
 }
 
 async function signInByADeepLink() {
@@ -135,7 +97,7 @@ async function preheat() {
   await visit("new-preheat");
   await press("Start");
   await see("3 / 3");
-  await see("Done", role("group", "State"));
+  await see(/^Done$/, role("group", "State"));
   await visit("preheat");
   await follow("Show current copies");
   await see("complete: 3,");
@@ -145,18 +107,12 @@ async function preheat() {
   await see(image, role("region", "Preheated"));
   await visit("contents");
   await follow("Preheats");
-  await see("Done", row(image));
+  await see(/^Done$/, row(image));
   await visit("preheats");
 }
 
 async function retryAndSchedule() {
-  const begin = async (name, where) => {
-    await follow("Preheats");
-    await follow("New preheat");
-    await page.getByPlaceholder("registry.example/app:1.2").fill(name);
-    await page.getByLabel("Where").selectOption(where);
-  };
-  await begin("127.0.0.1:1/ABSENT", "ips");
+  await fillPreheat(ui, "127.0.0.1:1/ABSENT", "ips");
   await page.getByLabel("Addresses or names").fill("nobody");
   await press("Start");
   await see("is not the name of an image");
@@ -164,14 +120,11 @@ async function retryAndSchedule() {
   await page.getByText("is not the name of an image").waitFor({ state: "hidden" });
   await press("Start");
   await see("the manager can look up only hf://ORG/NAME");
-  await begin(image.replace(/[^/]*$/, "absent:1"), "count");
+  await fillPreheat(ui, image.replace(/[^/]*$/, "absent:1"), "count");
   await press("Start");
   await see("1 of the nodes");
-  await press("Retry");
-  const failed = page.url();
-  await press("Retry", dialog);
-  await page.waitForURL((url) => url.href !== failed);
-  await begin("registry.example/nightly:1", "all_peers");
+  await retry(ui);
+  await fillPreheat(ui, "registry.example/nightly:1");
   await page.getByLabel("Node selector").fill("accelerator in (a, b)");
   await page.getByLabel("Times (UTC)").fill("0 3 1 1 *");
   await press("Schedule");
@@ -217,7 +170,7 @@ async function configure() {
   await dialog.waitFor({ state: "hidden" });
   await visit("cluster");
   await follow("Registries");
-  await press("Store a login");
+  await open("Store a login");
   await submit(dialog, { registry: "registry.example", username: "robot", password: D7Y_PASSWORD });
   await row("registry.example").waitFor();
   await visit("registries");
@@ -258,11 +211,16 @@ async function readTheAudit() {
   }
 }
 
-async function outliveFaults() {
-  await page.evaluate(() => (window.isTheSamePage = true));
+async function restartTheSnapshotter() {
+  await follow("Overview");
   await see("d7y-snapshotter is not running");
   await rig("start the snapshotter");
   await page.getByText("d7y-snapshotter is not running").waitFor({ state: "hidden" });
+}
+
+async function outliveFaults() {
+  await follow("Overview");
+  await page.evaluate(() => (window.isTheSamePage = true));
   await rig("kill the manager");
   await see("The manager does not answer.");
   await see("Refreshing every 3 s");
@@ -304,22 +262,22 @@ async function beAGuest(password) {
   await submit(page, { name: "ann", password });
   await see("ann · d7y");
   await follow("Preheats");
-  await row(image).waitFor();
+  await row(image).first().waitFor();
   assert.equal(await page.getByRole("link", { name: /New preheat|Audit/ }).count(), 0);
   await follow("Account");
-  await press("Change password");
+  await open("Change password");
   await submit(dialog, { old_password: password, new_password: D7Y_PASSWORD, again: D7Y_PASSWORD });
   await role("heading", "Sign in").waitFor();
 }
 
-try {
+await runAndExit(browser, async () => {
   await signInByADeepLink();
   await seeWhyAStartWasSlow();
   await preheat();
   await retryAndSchedule();
+  await scheduleAMissingTag(ui);
   await configure();
-  for (const part of [listen, keepClusters, keepHosts, seeAnIllDatabase])
-    await part({ page, dialog, role, see, row, follow, press, submit, secretOf, judge, visit });
+  for (const part of [listen, keepClusters, keepHosts, seeAnIllDatabase]) await part(ui);
   await keepTokens();
   await follow("Users");
   const password = await secretOf("New user", { name: "ann" });
@@ -339,13 +297,12 @@ try {
   await visit("account");
   await readTheAudit();
   await lookInChineseInTheDarkOnAPhone();
-  await follow("Overview");
+  await restartTheSnapshotter();
+  await operate(ui);
+  for (const name of ["contents", "schedules", "registries", "hosts", "tokens", "users", "roles", "offline"])
+    assert(withRowButtons.has(name), `${name} had no buttons to check in narrow windows`);
   await outliveFaults();
-  await pageThroughAThousandRows({ page, role, see, follow, press, judge });
+  await loseTheScheduler(ui);
+  await pageThroughAThousandRows(ui);
   await beAGuest(password);
-} catch (error) {
-  faults.push(error.stack, `${page.url()} shows:\n${await page.locator("body").innerText()}`);
-}
-await browser.close();
-faults.forEach((fault) => console.error(fault));
-process.exit(faults.length ? 1 : 0);
+});

@@ -385,6 +385,15 @@ impl Peer {
         }
     }
 
+    /// Whether a download of this task is running.
+    ///
+    /// # Errors
+    /// The peer does not answer.
+    pub fn is_downloading(&self, task: &str) -> Result<bool> {
+        let all = block_on(async { Ok(LocalClient::new(&self.socket).tasks_and_downloads(STATUS).await?) })?;
+        Ok(all.downloads.iter().filter_map(|download| download.task.as_ref()).any(|it| it.id == task))
+    }
+
     /// Opens a layer as the snapshotter does.
     ///
     /// # Errors
