@@ -1,6 +1,7 @@
 //! Passwords that OpenLDAP's slapd checks.
 
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use base64::Engine;
@@ -38,7 +39,7 @@ const ENTRIES: [(&str, &str); 6] = [
     ("t2", "sn: twin\nmemberOf: cn=team,o=corp"),
 ];
 
-struct Slapd {
+pub struct Slapd {
     process: Child,
     /// For `ldap://` and `ldaps://`.
     ports: [u16; 2],
@@ -46,7 +47,7 @@ struct Slapd {
 }
 
 impl Slapd {
-    async fn start() -> Option<Self> {
+    pub async fn start() -> Option<Self> {
         let root = d7y_skip::tools().join("slapd");
         if !root.exists() {
             d7y_skip::test("slapd, which cargo xtask test unpacks");
@@ -91,7 +92,12 @@ impl Slapd {
         panic!("slapd does not start");
     }
 
-    fn config(&self) -> LdapConfig {
+    /// The files of its certificate for 127.0.0.1, and of the key.
+    pub fn certificate(&self) -> [PathBuf; 2] {
+        ["cert.pem", "key.pem"].map(|name| self.directory.path().join(name))
+    }
+
+    pub fn config(&self) -> LdapConfig {
         LdapConfig {
             url: format!("ldap://127.0.0.1:{}", self.ports[0]),
             bind_dn: "cn=d7y,o=corp".into(),
@@ -173,8 +179,7 @@ async fn changed_mappings_apply_at_the_restart_without_a_sign_in() {
 #[tokio::test]
 async fn a_directory_is_believed_by_its_certificate_and_guessing_is_throttled() {
     let Some(slapd) = Slapd::start().await else { return };
-    let (ldaps, ca_file) =
-        (format!("ldaps://127.0.0.1:{}", slapd.ports[1]), slapd.directory.path().join("cert.pem"));
+    let (ldaps, [ca_file, _]) = (format!("ldaps://127.0.0.1:{}", slapd.ports[1]), slapd.certificate());
     let by_name = format!("ldap://localhost:{}", slapd.ports[0]);
     for (url, ca_file, expected) in [
         (ldaps.clone(), None, 503),

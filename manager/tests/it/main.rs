@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 //! A manager in this process, members and peers that speak its real protocol.
 
+mod administration;
 mod backup;
 mod clock;
 mod contract;

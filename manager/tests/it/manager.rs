@@ -98,7 +98,7 @@ impl Manager {
         Self { client, running, tasks, runtime: Some(runtime), _directory: None }
     }
 
-    async fn kill(mut self) {
+    pub async fn kill(mut self) {
         let runtime = self.runtime.take().expect("killed once");
         let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
         tokio::task::spawn_blocking(ended).await.unwrap();
