@@ -64,6 +64,8 @@ pub struct Pod {
 /// A toleration, as in a pod's spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+// Kubernetes has more keys, such as `tolerationSeconds`, which do not affect the choice of Nodes.
+#[schemars(extend("additionalProperties" = true))]
 pub struct Toleration {
     pub key: String,
     pub operator: String,

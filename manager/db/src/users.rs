@@ -75,6 +75,13 @@ impl Database {
         Ok(user::Entity::find().filter(user::Column::Name.eq(name)).one(&self.connection).await?)
     }
 
+    /// The user of this name, or else the only one whose name differs in letter case. Earlier releases allowed several.
+    pub async fn user_in_any_case(&self, name: &str) -> Result<Option<user::Model>, DbError> {
+        let found = namesakes(name).all(&self.connection).await?;
+        let is_only = found.len() == 1;
+        Ok(found.into_iter().find(|user| is_only || user.name == name))
+    }
+
     pub async fn user(&self, id: i64) -> Result<Option<user::Model>, DbError> {
         Ok(user::Entity::find_by_id(id).one(&self.connection).await?)
     }
@@ -270,9 +277,12 @@ pub(crate) async fn made_with(on: &impl ConnectionTrait, id: i64) -> Result<Vec<
 
 /// Names that differ only in letter case count as one.
 pub(crate) async fn is_taken(on: &impl ConnectionTrait, name: &str) -> Result<bool, DbError> {
+    Ok(namesakes(name).one(on).await?.is_some())
+}
+
+fn namesakes(name: &str) -> sea_orm::Select<user::Entity> {
     let (stored, given) = (Func::lower(Expr::col(user::Column::Name)), Func::lower(Expr::value(name)));
-    let namesakes = user::Entity::find().filter(sea_orm::sea_query::ExprTrait::eq(stored, given));
-    Ok(namesakes.one(on).await?.is_some())
+    user::Entity::find().filter(sea_orm::sea_query::ExprTrait::eq(stored, given))
 }
 
 pub(crate) fn in_json(clusters: Option<Vec<i64>>) -> Option<String> {

@@ -148,6 +148,15 @@ impl Throttle {
         }
     }
 
+    /// Ends a user's waits after a password reset. The waits of addresses stay, because they count guesses at all names.
+    pub fn release(&mut self, name: &str) {
+        let name = Try::new(Ipv6Addr::UNSPECIFIED.into(), name).name;
+        self.series.pop(&Subject::Name(name));
+        for (known, ()) in self.known.iter().filter(|(known, ())| known.name == name) {
+            self.series.pop(&Subject::Known(*known));
+        }
+    }
+
     /// The password was wrong. Returns what to log, if anything.
     pub fn failed(&mut self, charge: Charge, now: Instant) -> Option<Line> {
         let leading = charge.subjects()[0];

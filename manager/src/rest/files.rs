@@ -19,8 +19,11 @@ pub(super) fn schema(_: &mut SchemaGenerator) -> Schema {
         json!({ "type": "string" }),
         json!({ "type": ["integer", "null"], "minimum": 0, "format": "int64" }),
     );
-    let version = json!({ "entity_tag": text, "modified": text, "bytes": number });
+    let step = json!({ "type": ["integer", "null"], "minimum": 0, "maximum": u64::MAX });
+    let version = json!({ "entity_tag": text, "modified": text, "bytes": number, "step": step });
     let file = json!({
+        "is_private": { "type": "boolean" },
+        "is_proxied": { "type": "boolean" },
         "url": text,
         "ignored_parameters": { "type": "array", "items": text },
         "tag": text,

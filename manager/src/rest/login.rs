@@ -57,7 +57,12 @@ pub(super) async fn check(
     let attempt = Attempt::begin(app, source, &name.to_ascii_lowercase())?;
     let lane = if attempt.charge.known { Lane::Known } else { Lane::Anybody };
     let place = app.logins.hashing.line_up(lane).map_err(|_| attempt.given_up(busy()))?;
-    let user = if is_name(name) { app.db.user_named(name).await } else { Ok(None) };
+    let user = match is_name(name) {
+        // A local `Ann` must not hide the directory's `ann`.
+        true if app.config.ldap.is_set() => app.db.user_named(name).await,
+        true => app.db.user_in_any_case(name).await,
+        false => Ok(None),
+    };
     let user = user.map_err(|error| attempt.given_up(error.into()))?;
     let hash = user.as_ref().map(|user| user.password_hash.clone());
     let fits = place.password_fits(password.clone(), hash).await?;

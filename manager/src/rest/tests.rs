@@ -17,6 +17,7 @@ mod people;
 mod permissions;
 mod refusals;
 mod registries;
+mod reports;
 mod sessions;
 mod streams;
 mod surveys;

@@ -229,6 +229,7 @@ pub(super) async fn generate_password(
     let password = identity::random_password();
     let hash = app.logins.hashing.hash(Secret::new(password.clone())).await?;
     app.db.set_password(&user, &hash).await?;
+    app.logins.throttle.lock().release(&user.name.to_ascii_lowercase());
     tracing::info!(user = user.name, by = caller.name, "a user's password was reset");
     Ok((audit::made(json!({ "name": user.name })), Json(MadePassword { password })))
 }

@@ -23,7 +23,7 @@ def share_holds_for_each_workload(site: Site) -> None:
     objects = [deployment("web", web), deployment("llm", llm, {"nvidia.com/gpu": 1})]
     site.preheat(objects, "--dry-run", 0, "Deployment/llm", "gpu (d7y is not installed)", "a, b, c")
     assert not site.has("seed", web_layer)
-    advice = "gpu (d7y is not installed); install d7y on the Nodes that lack it, or pass --allow-nodes-without-d7y; left out, "
+    advice = "gpu (d7y is not installed); install d7y on the Nodes that lack it, or leave them out with a selector or with `d7y preheat --allow-nodes-without-d7y`; left out, "
     site.preheat(objects, "--min-share 50%", 1, "reached 0 of 1", advice, "a (nvidia.com/gpu), b (nvidia.com/gpu), c (nvidia.com/gpu)\n")
     failed = {"conditions": [{"type": "D7yReady", "status": "False", "reason": "Failed", "message": "no space"}]}
     api("PATCH", "/api/v1/nodes/gpu/status", {"status": failed})

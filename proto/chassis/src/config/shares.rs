@@ -31,7 +31,7 @@ pub struct ApplicationConfig {
     /// evicted first.
     pub quota: ByteSize,
     /// Priority of the application's requests: `low`, `normal` or `high`. A request that asks for `low` or `high` keeps that.
-    #[schemars(with = "String")]
+    #[schemars(with = "String", extend("enum" = ["low", "normal", "high"]))]
     pub priority: Priority,
 }
 
