@@ -81,7 +81,7 @@ impl HubEndpoint {
                 Resolved::File(found)
             }
             Resolved::Other(answer) => {
-                match commit.and_then(|it| self.at_commit(url, token, &it, answer.headers(), listed)) {
+                match commit.and_then(|it| self.at_commit(url, token, (&it, answer.headers()), listed)) {
                     Some(found) => Resolved::File(Box::new(found)),
                     None => Resolved::Other(answer),
                 }
@@ -94,8 +94,7 @@ impl HubEndpoint {
         &self,
         url: &Url,
         token: Option<&HeaderValue>,
-        commit: &str,
-        said: &HeaderMap,
+        (commit, said): (&str, &HeaderMap),
         listed: Listed,
     ) -> Option<HubFile> {
         let entity_tag = match listed.digest {
