@@ -285,6 +285,9 @@ pub(super) async fn retry(
 ) -> Changed<Json<JobView>> {
     let ended = find(&app, &caller, id).await?;
     caller.may_change("job", ended.user_id)?;
+    if ended.state == JobState::Pending {
+        return Err(ApiError::conflict(format!("job {id} is still running; wait for it, or stop it")));
+    }
     let wish = Wish { login: login.check()?, ..app.rest_of(&ended).await? };
     let job = start(&app, &caller, wish).await?;
     Ok((made(&job), Json(JobView::of(&job))))

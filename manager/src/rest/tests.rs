@@ -49,6 +49,8 @@ d7y_databases::also_on_servers!("rest::tests");
 
 struct Api {
     manager: Arc<Manager>,
+    /// Built at the first request, because building it takes longer than most requests.
+    router: std::sync::OnceLock<Router>,
     _directory: tempfile::TempDir,
 }
 
@@ -91,7 +93,12 @@ impl Api {
             new_job: Notify::new(),
             _lock: d7y_chassis::obstacle::lock(directory.path(), "directory").unwrap(),
         };
-        Self { manager: Arc::new(manager), _directory: directory }
+        Self { manager: Arc::new(manager), router: Default::default(), _directory: directory }
+    }
+
+    fn manager_mut(&mut self) -> &mut Manager {
+        self.router.take();
+        Arc::get_mut(&mut self.manager).unwrap()
     }
 
     /// With a token of root that has no limits.
@@ -144,7 +151,8 @@ impl Api {
     async fn exchange(&self, request: http::request::Builder, body: &str) -> (http::response::Parts, Value) {
         let request = request.header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Body::from(body.to_owned())).unwrap();
-        let (head, body) = router(self.manager.clone()).oneshot(request).await.unwrap().into_parts();
+        let router = self.router.get_or_init(|| router(self.manager.clone())).clone();
+        let (head, body) = router.oneshot(request).await.unwrap().into_parts();
         let bytes = to_bytes(body, 1 << 20).await.unwrap();
         (head, serde_json::from_slice(&bytes).unwrap_or_default())
     }

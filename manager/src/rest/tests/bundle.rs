@@ -12,16 +12,17 @@ async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
     config.secrets.key = Secret::new("planted");
     config.origin.proxy = Some("http://me:p@planted@proxy.example:3128".into());
     config.tracing.otlp.endpoint = "http://planted@collector.example:4317".into();
-    Arc::get_mut(&mut api.manager).unwrap().config = config;
+    api.manager_mut().config = config;
     let root = api.token(1, &[]).await;
-    let login = json!({ "registry": "r.example", "url": "r.example/a", "username": "planted", "password": "planted" });
+    let login = json!({ "url": "r.example/a", "username": "planted", "password": "planted" });
+    let stored = json!({ "registry": "r.example", "username": "planted", "password": "planted" });
     let header = json!({ "url": "r.example/b", "headers": { "Authorization": "Bearer planted" } });
     let pasted = format!("use {}", root.trim_start_matches("Bearer "));
     for (path, body) in [
         ("users", json!({ "name": "ann", "role": "guest", "password": "planted!" })),
         ("personal-access-tokens", json!({ "name": "mine" })),
         ("join-tokens", json!({})),
-        ("registry-credentials", login.clone()),
+        ("registry-credentials", stored),
         ("jobs", json!({ "type": "preheat", "bio": "planted", "args": login })),
         ("jobs", json!({ "type": "preheat", "args": header })),
         ("clusters", json!({ "name": "second", "bio": pasted })),

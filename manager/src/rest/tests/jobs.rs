@@ -115,7 +115,7 @@ async fn a_tenant_reads_a_registry_with_his_own_login_alone() {
     std::fs::write(&file, json!({ "auths": { &host: { "auth": base64_of("robot:secret") } } }).to_string())
         .unwrap();
     let origin = Origin::new(OriginConfig { docker_config: Some(file), ..OriginConfig::default() });
-    Arc::get_mut(&mut api.manager).unwrap().origin = origin.unwrap();
+    api.manager_mut().origin = origin.unwrap();
     let (tenant, login) = (api.tenant(&[2]).await, json!({ "username": "robot", "password": "secret" }));
     let stored = json!({ "registry": host, "username": "robot", "password": "secret" });
     api.expect(200, "POST registry-credentials", &root, stored).await;
@@ -149,7 +149,7 @@ async fn pull_secrets_are_read_for_each_job_and_never_for_a_tenant() {
     registry.add_image("app", "1", &[]);
     let (mut api, host) = (Api::new().await, registry.host());
     let files = ["missing", "malformed", "rotated"].map(|name| api._directory.path().join(name));
-    Arc::get_mut(&mut api.manager).unwrap().config.pull_secrets = files.to_vec();
+    api.manager_mut().config.pull_secrets = files.to_vec();
     std::fs::write(&files[1], "{").unwrap();
     let (admin, tenant) = (Reader::of_user(1, Keyring::All), Reader::of_user(1, Keyring::Own));
     let of_pod = Reader { started_by: Some(1), ..tenant };

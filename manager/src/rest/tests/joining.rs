@@ -12,7 +12,7 @@ impl Api {
         std::fs::write(&secret_file, &secret).unwrap();
         let config = ClusterConfig { secret_file, ..ClusterConfig::default() };
         let identity = Identity::open(&config, "test", &[Component::Manager], [127, 0, 0, 1].into()).unwrap();
-        let manager = Arc::get_mut(&mut self.manager).unwrap();
+        let manager = self.manager_mut();
         manager.issuing =
             crate::issuing::Issuing::new(manager.issuing.life, identity.clone(), Clock::system());
         manager.identity = identity;

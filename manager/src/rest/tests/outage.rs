@@ -17,7 +17,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 async fn the_pulse_stops_the_time_of_certificates() {
     let mut api = Api::new().await;
     let issuing = Issuing::new(Duration::from_secs(3), Identity::unencrypted("manager"), Clock::system());
-    Arc::get_mut(&mut api.manager).unwrap().issuing = issuing;
+    api.manager_mut().issuing = issuing;
     let expires = || api.manager.issuing.gone_before() != Timestamp(0);
     until("hosts have had their time", expires).await;
     api.manager.db.clone().close().await.unwrap();

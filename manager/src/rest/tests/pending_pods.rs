@@ -87,7 +87,7 @@ async fn replicas_share_a_job_that_only_a_new_pod_repeats_after_an_hour() {
     }
     assert_eq!(api.end_pending().await.len(), 1);
     let later = || Timestamp::now().plus(Duration::from_secs(3700));
-    Arc::get_mut(&mut api.manager).unwrap().clock = Clock::of(later);
+    api.manager_mut().clock = Clock::of(later);
     let mut pods = api.pods();
     pods.consider(&old).await.unwrap();
     assert!(api.end_pending().await.is_empty());
@@ -169,7 +169,7 @@ impl FakeHub {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (host, requests) = (listener.local_addr().unwrap().to_string(), Arc::<AtomicUsize>::default());
         let config = OriginConfig { registries: vec![RegistryConfig::new(&host)], ..OriginConfig::default() };
-        Arc::get_mut(&mut api.manager).unwrap().origin = Origin::new(config).unwrap();
+        api.manager_mut().origin = Origin::new(config).unwrap();
         let (counter, mut server) = (requests.clone(), JoinSet::new());
         let routes = axum::Router::new().fallback(move |uri| {
             counter.fetch_add(1, Ordering::Relaxed);

@@ -87,7 +87,7 @@ async fn a_tenant_does_not_look_into_images_with_the_managers_logins() {
     let auths = json!({ "auths": { registry.host(): { "auth": base64_of("robot:secret") } } });
     std::fs::write(&file, auths.to_string()).unwrap();
     let config = OriginConfig { docker_config: Some(file.path().into()), ..OriginConfig::default() };
-    Arc::get_mut(&mut api.manager).unwrap().origin = Origin::new(config).unwrap();
+    api.manager_mut().origin = Origin::new(config).unwrap();
     only_root_sees(&api).await;
     std::fs::write(&file, "{}").unwrap();
     let login = json!({ "registry": registry.host(), "username": "robot", "password": "secret" });
