@@ -48,7 +48,7 @@ async function editAUserInAConflict() {
   await elsewhere("PATCH", path, { clusters: [1] });
   await press("Save", dialog);
   await see(CONFLICT, dialog);
-  await see(/^clusters: .+ → .+/, dialog);
+  await see(/^clusters: All clusters → default$/, dialog);
   assert.equal(await field("Role", dialog).inputValue(), "preheater");
   assert.equal((await elsewhere("GET", path)).role, "guest");
   await save();
@@ -126,12 +126,18 @@ async function keepAClusterDraft() {
 }
 
 async function openBadAddresses() {
-  for (const path of ["users/abc", "users/999", "clusters/NaN", "clusters/999", "preheats/1e3", "peers/one?cluster=x&name=a"]) {
+  for (const path of [
+    "users/abc",
+    "users/999",
+    "clusters/NaN",
+    "clusters/999",
+    "preheats/1e3",
+    "preheats/999",
+    "peers/one?cluster=x&name=a",
+  ]) {
     await page.goto(`/console/${path}`);
     await role("heading", "Page not found").waitFor();
   }
-  await page.goto("/console/preheats/999");
-  await see("there is no job 999");
 }
 
 async function resetAPassword() {

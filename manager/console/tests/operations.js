@@ -160,6 +160,9 @@ export async function loseTheScheduler(ui) {
   await rig("kill the scheduler");
   await see(CAUSE);
   assert.equal(await page.getByText("d7y setup node").count(), 0);
+  const unknown = page.getByRole("row").filter({ hasText: "Unknown: No scheduler" });
+  await unknown.first().waitFor();
+  assert.equal(await unknown.getByRole("button", { name: "Forget" }).count(), 0);
   await lookUp(ui, image);
   await see(/^Not all copies can be counted: .*scheduler/);
   await see("complete: Unknown, partial: Unknown");

@@ -38,7 +38,7 @@ export function AuditPage() {
                   (row) => (
                     <>
                       {row.actor || t("Unknown")}
-                      <Text size="xs" c="dimmed">
+                      <Text size="xs" c="dimmed" className="wrap narrow">
                         {row.credential} · {row.address}
                       </Text>
                     </>
@@ -60,7 +60,9 @@ export function AuditPage() {
                 [
                   t("Change"),
                   // A deleted record is shown as it was.
-                  ({ before, after }) => <Difference before={after && readable(before)} after={readable(after ?? before)} />,
+                  ({ before, after, target }) => (
+                    <Difference before={after && readable(before, target)} after={readable(after ?? before, target)} />
+                  ),
                 ],
               ]}
             />
@@ -77,8 +79,10 @@ function Result({ status }: { status: number | null }) {
   return <Dot tone="failed">{`${status < 500 ? t("Refused") : t("Failed")} (${status})`}</Dot>;
 }
 
-/** Leaves out the keys that other columns show. */
-const readable = (values: object | null): object | null =>
-  JSON.parse(JSON.stringify(values), (key, value) =>
-    ["created_at", "user_id"].includes(key) ? undefined : value === "all clusters" ? t("All clusters") : value,
-  );
+/** Leaves out the keys that other columns show, and puts each dependent on one line. */
+const readable = (values: object | null, target: Audit["target"]): object | null =>
+  JSON.parse(JSON.stringify(values), (key, value) => {
+    if (["created_at", "user_id"].includes(key) || (["url", "image"].includes(key) && value === target)) return undefined;
+    if (value?.kind && value.name && Object.keys(value).length === 2) return { [value.kind]: value.name };
+    return value === "all clusters" ? t("All clusters") : value;
+  });

@@ -1,5 +1,5 @@
 import { Alert, Text } from "@mantine/core";
-import { change, useLive, useMay, useMayChange } from "../api";
+import { change, isRefusal, useLive, useMay, useMayChange } from "../api";
 import { bytes, date, duration, percent, rate, short, sum } from "../format";
 import { t } from "../i18n";
 import { Ask, QUIET } from "../parts/forms";
@@ -20,6 +20,7 @@ const whileUnderWay = (last?: { data: Job }) => (!last || last.data.outcome === 
 export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   const live = useLive<Job & { progress: Progress }>(`jobs/${Number(id)}`, { refreshInterval: whileUnderWay });
   const job = live.data;
+  if (isRefusal(live.error, 404)) return <Page title={t("Page not found")} />;
   return (
     <Page
       title={t(isRemoval(job) ? "Removal {0}" : "Preheat {0}", id)}
@@ -34,7 +35,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
               {job.note && <Alert color={NOTE_COLORS[job.outcome]}>{job.note}</Alert>}
               <Summary job={job} progress={job.progress} peers={peers} />
               {job.progress.missed.length > 0 && <NotReached rows={job.progress.missed} />}
-              <Peers job={job} peers={peers} />
+              {peers.length > 0 && <Peers job={job} peers={peers} />}
             </>
           );
         }}

@@ -26,7 +26,7 @@ function Actions({ id, paused, image, user_id }: Schedule) {
   const path = `schedules/${id}`;
   if (!useMayChange(user_id)) return null;
   return (
-    <Group gap="xs" justify="end" wrap="nowrap">
+    <Group gap="xs">
       <Ask verb={paused ? t("Resume") : t("Pause")} look={IN_ROW} submit={() => change("PATCH", path, { paused: !paused })}>
         <Text>{t("Runs that fall within the pause are skipped.")}</Text>
       </Ask>
@@ -75,7 +75,7 @@ export function Schedules() {
                   </div>
                 ),
               ],
-              [t("Times (UTC)"), (row) => <code>{row.cron}</code>],
+              [t("Times (UTC)"), (row) => <code style={{ whiteSpace: "nowrap" }}>{row.cron}</code>],
               [t("Next run"), (row) => (row.next_at ? zonedDate(row.next_at) : t("Paused"))],
               [t("Last preheat"), lastRunOf],
               [t("Actions"), (row) => <Actions {...row} />],

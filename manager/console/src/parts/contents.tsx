@@ -3,6 +3,7 @@ import { useState } from "react";
 import { query, useLive, usePaged } from "../api";
 import { ago, bytes, date, short, sum } from "../format";
 import { t } from "../i18n";
+import { IN_ROW } from "./forms";
 import { Loaded, Note, Rows, Section, To } from "./layout";
 import { SchedulerProblems, useUnknownClusters } from "./problems";
 import { RemoveButton } from "./removal";
@@ -57,7 +58,7 @@ export function PreheatedContent({ name }: { name: string }) {
               [t("Peers"), (row) => <div className="wrap">{named(row.holders)}</div>],
               [t("Partial copies"), (row) => counted(row.partial, false), "minor"],
               [t("Last preheat"), (row) => date(row.preheated_at), "minor"],
-              [t("Actions"), (row) => <RemoveButton url={row.url} owner={row.user_id} cluster={row.cluster} />],
+              [t("Actions"), (row) => <RemoveButton url={row.url} owner={row.user_id} cluster={row.cluster} look={IN_ROW} />],
             ]}
           />
         )}

@@ -4,6 +4,7 @@ import { type Answer, type Live, Refused, request } from "../api";
 import { Conflict, type Draft, draftOf, save } from "../drafts";
 import { t } from "../i18n";
 import { Failure, Loaded } from "./layout";
+import { useReach } from "./rights";
 
 export type Fields = Record<string, string>;
 
@@ -36,11 +37,7 @@ export function Form({ verb, danger, submit, children }: FormProps) {
       <Stack>
         {children}
         <Failure error={state.error} />
-        {state.error instanceof Conflict && (
-          <div>
-            <Difference before={state.error.before} after={state.error.after} />
-          </div>
-        )}
+        {state.error instanceof Conflict && <TheirChanges conflict={state.error} />}
         <Group justify="end">
           <Button type="submit" color={danger ? "red.9" : undefined} loading={state.busy}>
             {verb}
@@ -48,6 +45,18 @@ export function Form({ verb, danger, submit, children }: FormProps) {
         </Group>
       </Stack>
     </form>
+  );
+}
+
+/** Shows the cluster access of a user or a mapping by name. */
+function TheirChanges({ conflict: { before, after } }: { conflict: Conflict }) {
+  const reach = useReach();
+  const named = (record: object) =>
+    JSON.parse(JSON.stringify(record), (key, value) => (key === "clusters" ? reach(value) : value));
+  return (
+    <div>
+      <Difference before={named(before)} after={named(after)} />
+    </div>
   );
 }
 

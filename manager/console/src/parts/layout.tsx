@@ -118,9 +118,9 @@ export type Tone = "origin" | "seed" | "node" | "failed" | "step";
 
 export function Dot({ tone, children }: { tone: Tone; children: ReactNode }) {
   return (
-    <Text span size="sm">
+    <Text span size="sm" className="dotted">
       <span className="dot" style={{ background: `var(--${tone})` }} />
-      {children}
+      <span>{children}</span>
     </Text>
   );
 }

@@ -22,12 +22,9 @@ export function OfflinePeers({ search, cluster }: { search: string; cluster: str
     useMay("write hosts"),
   ];
   const unscheduled = useUnknownClusters().filter(({ schedulers }) => schedulers.length === 0);
+  const isUnknown = (row: OfflinePeer) => unscheduled.some(({ id }) => id === row.cluster_id);
   const state = (row: OfflinePeer) =>
-    unscheduled.some(({ id }) => id === row.cluster_id) ? (
-      <Dot tone="step">{t("Unknown: {0}", t("No scheduler"))}</Dot>
-    ) : (
-      <OfflineSince at={row.offline_since} />
-    );
+    isUnknown(row) ? <Dot tone="step">{t("Unknown: {0}", t("No scheduler"))}</Dot> : <OfflineSince at={row.offline_since} />;
   const forget = ({ name }: OfflinePeer) => (
     <Ask verb={t("Forget")} look={IN_ROW} submit={() => change("DELETE", `peers/offline/${encodeURIComponent(name)}`)}>
       <Text>{t("{0} will not be reported, or counted by preheats, until it connects again.", name)}</Text>
@@ -49,7 +46,7 @@ export function OfflinePeers({ search, cluster }: { search: string; cluster: str
             [t("State"), state],
             [t("Role"), (row) => (row.role === "seed" ? t("Seed") : t("Node"))],
             [t("Address"), (row) => row.address, "minor"],
-            [t("Actions"), (row) => mayForget && forget(row)],
+            [t("Actions"), (row) => mayForget && !isUnknown(row) && forget(row)],
           ]}
         />
       </Section>

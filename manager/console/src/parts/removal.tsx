@@ -1,4 +1,4 @@
-import { Text } from "@mantine/core";
+import { type ButtonProps, Text } from "@mantine/core";
 import { useState } from "react";
 import { useMayChange } from "../api";
 import { t } from "../i18n";
@@ -9,11 +9,11 @@ import { ClusterSelect, namesFiles, useStartJob } from "./jobs";
 type Content = { url: string; type?: "image" | "file"; cluster?: string };
 
 /** Starts the removal of an image or of files, if the user may remove what `owner` has preheated. */
-export function RemoveButton({ owner, url, ...content }: Content & { owner: number }) {
+export function RemoveButton({ owner, url, look = QUIET, ...content }: Content & { owner: number; look?: ButtonProps }) {
   // A long list of files is preheated in parts, which have `#` and a number after their name.
   return (
     useMayChange(owner) && (
-      <Dialog label={t("Remove")} look={QUIET}>
+      <Dialog label={t("Remove")} look={look}>
         <Removal url={url.split("#")[0]} {...content} />
       </Dialog>
     )

@@ -101,10 +101,11 @@ export function PlacingFields({ prefix = "", given }: { prefix?: string; given?:
   const ids = [...new Set([...clusters.map(({ id }) => id), ...(given?.clusters ?? [])])];
   return (
     <Stack gap="xs">
-      <Group grow>
+      <Group>
         <NativeSelect
           name={`${prefix}role`}
           label={t("Role")}
+          flex="1 1 8rem"
           value={role}
           onChange={({ target }) => setRole(target.value)}
           data={[...new Set([...choices, role])]}
