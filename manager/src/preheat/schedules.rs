@@ -51,7 +51,7 @@ pub(crate) fn next_time(cron: &str, now: Timestamp) -> Result<Timestamp, String>
         return Err(refuse(&"it must have at most 128 printable ASCII characters"));
     }
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-    let times = parser.parse(cron).map_err(|error| refuse(&error))?;
+    let times = parser.parse(cron).map_err(|_| refuse(&"it does not have five valid fields"))?;
     let now = DateTime::from_timestamp(now.0.div_euclid(1000), 0).unwrap_or_default();
     let next = times.find_next_occurrence(&now, false).map_err(|_| refuse(&"it never matches a date"))?;
     Ok(Timestamp(next.timestamp_millis()))
