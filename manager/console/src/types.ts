@@ -163,6 +163,8 @@ export type Placement = {
 export type Job = {
   id: number;
   user_id: number;
+  user_name: string | null;
+  named_peers?: number | null;
   state: "PENDING" | "SUCCESS" | "FAILURE";
   outcome: "running" | "done" | "partial" | "failed" | "stopped";
   missed_peers: number | null;

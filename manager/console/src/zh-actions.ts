@@ -12,6 +12,7 @@ export const ZH_ACTIONS: Record<string, string | undefined> = {
   "Test a stored login at its registry": "测试仓库登录信息",
   "Start a preheat, or a removal": "开始预热或移除",
   "Start a preheat": "开始预热",
+  "Start a removal": "开始移除",
   "Cancel a job": "取消任务",
   "Retry a job": "重试任务",
   "List the nodes": "列出节点",

@@ -295,6 +295,7 @@ export const zh = {
   Stopped: "已停止",
   Show: "显示",
   "All jobs": "全部任务",
+  "Started by {0}": "由 {0} 发起",
   Retry: "重试",
   Rate: "速率",
   "On the peers": "节点上已有",

@@ -186,6 +186,7 @@ async function deleteAUserWithASchedule() {
   await follow("Users");
   await open("Delete", row("petra"));
   await see(`Schedules: ${registry}/app:2 (${YEARLY})`, dialog);
+  await see(/^Sessions: [^(]+\([^)]+ \d\d:\d\d:\d\d\)/, dialog);
   await press("Delete", dialog);
   await row("petra").waitFor({ state: "hidden" });
   const left = (await elsewhere("GET", "schedules")).map(({ image }) => image);

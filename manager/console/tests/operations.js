@@ -38,7 +38,8 @@ export async function operate(ui) {
 async function seeAFailedSchedule({ dialog, role, see, row, follow, press }) {
   await follow("Preheats");
   const schedule = row(":missing", role("region", "Schedules"));
-  for (const text of [/^Failed$/, /^job \d+: .+/, "Platform: each node's own", "All clusters"]) await see(text, schedule);
+  for (const text of [/^Failed$/, /^job \d+: .+/, "Platform: each node's own", "All clusters", /^root$/])
+    await see(text, schedule);
   await press("Delete", schedule);
   await press("Delete", dialog);
   await dialog.waitFor({ state: "hidden" });
@@ -123,7 +124,7 @@ async function missANode(ui) {
   await see("2 / 3", role("group", "Peers done"));
   await see("Offline since", row("node-2", role("region", "Not reached")));
   await follow("Preheats");
-  await row("Partly done, 1 missed").waitFor();
+  await see(/^root$/, row("Partly done, 1 missed"));
   await follow("Peers");
   await role("button", "Forget", row("node-2")).waitFor();
   await checkRowButtons("offline");
@@ -134,6 +135,8 @@ async function missANode(ui) {
   await retry(ui);
   await see(/^Done$/, role("group", "State"));
   await see(/^Done$/, row("node-2", role("region", "Progress")));
+  await see("Named peers: 1", role("group", "Peers done"));
+  await see("Started by root");
 }
 
 async function removeTheImage(ui) {

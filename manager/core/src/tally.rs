@@ -206,7 +206,10 @@ impl Outcome {
         parts.extend(tallies.iter().filter_map(Tally::shortfall));
         parts.extend(pending(&states));
         let absent = |(cluster, name): (&Cluster, &str)| {
-            format!("{name} ({})", cluster.peers[name].absence().unwrap_or_default())
+            format!(
+                "{name} ({})",
+                cluster.unknown_state().or(cluster.peers[name].absence()).unwrap_or_default()
+            )
         };
         parts.extend(name_some(missed().map(absent)).map(|it| format!("not reached: {it}")));
         let is_short = tallies.iter().any(|tally| tally.shortfall().is_some());

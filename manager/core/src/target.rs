@@ -220,6 +220,11 @@ impl Peer {
 }
 
 impl Cluster {
+    /// Replaces "offline" during an outage, in which running peers appear offline too.
+    pub fn unknown_state(&self) -> Option<&'static str> {
+        self.outage.is_some().then_some("state unknown")
+    }
+
     pub fn is_connected(&self, name: &str) -> bool {
         self.peers.get(name).is_some_and(|peer| peer.is_connected)
     }

@@ -295,6 +295,18 @@ impl Database {
         Ok(rows.all(&self.connection).await?)
     }
 
+    /// Those of these jobs that have chosen a peer.
+    pub async fn placed_jobs(&self, jobs: Vec<i64>) -> Result<Vec<i64>, DbError> {
+        let rows = placement::Entity::find().filter(placement::Column::JobId.is_in(jobs));
+        Ok(rows
+            .select_only()
+            .column(placement::Column::JobId)
+            .distinct()
+            .into_tuple()
+            .all(&self.connection)
+            .await?)
+    }
+
     /// Keeps how far placements are; rows that did not change need not be given.
     pub async fn keep_placements(&self, changed: Vec<Placement>) -> Result<(), DbError> {
         use placement::Column as P;

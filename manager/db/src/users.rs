@@ -1,3 +1,5 @@
+use std::collections::{BTreeSet, HashMap};
+
 use sea_orm::sea_query::{Expr, Func};
 use sea_orm::{
     ActiveModelTrait, ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel,
@@ -156,6 +158,12 @@ impl Database {
         }
         row.save(&transaction).await?;
         Ok(transaction.commit().await?)
+    }
+
+    /// The names of those of these users that exist, by id.
+    pub async fn user_names(&self, ids: BTreeSet<i64>) -> Result<HashMap<i64, String>, DbError> {
+        let rows = user::Entity::find().filter(user::Column::Id.is_in(ids)).all(&self.connection).await?;
+        Ok(rows.into_iter().map(|row| (row.id, row.name)).collect())
     }
 
     pub async fn users(&self) -> Result<Vec<user::Model>, DbError> {

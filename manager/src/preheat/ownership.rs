@@ -44,9 +44,7 @@ impl Manager {
         let claims = self.claims_of_other_users(intent).await?;
         let is_refused = !intent.is_removal || claims.len() == intent.content.variants().len();
         let claim = claims.into_values().min().filter(|_| is_refused);
-        Ok(claim.map(|claim| {
-            format!("the content cannot be removed or its pin shortened: {claim}; {ASK_FOR_ALL_JOBS}")
-        }))
+        Ok(claim.map(|claim| format!("the content is protected: {claim}; {ASK_FOR_ALL_JOBS}")))
     }
 
     /// The manifests that the job must leave alone, each with the reason.
@@ -91,14 +89,15 @@ impl Manager {
             {
                 continue;
             }
-            let tasks = self.db.layers(row.id).await?;
+            let (tasks, user) = (self.db.layers(row.id).await?, self.db.user(row.user_id).await?);
+            let owner = user.map_or_else(|| "another user".to_owned(), |user| format!("user {}", user.name));
             let content = JobContent::new(terms.resolution.clone(), row.manifest.as_deref(), tasks);
             for theirs in content.variants().iter().filter(|theirs| is_in_force(&theirs.manifest)) {
                 let claimed = open.iter().filter(|mine| match hold {
                     Some(_) => shares_pin(intent.content.tasks_of(mine), content.tasks_of(theirs)),
                     None => mine.manifest == theirs.manifest,
                 });
-                let claim = format!("job {} of another user {} it", row.id, hold.unwrap_or("has preheated"));
+                let claim = format!("job {} of {owner} {} it", row.id, hold.unwrap_or("has preheated"));
                 claims.extend(claimed.map(|mine| (mine.manifest.clone(), claim.clone())));
             }
         }

@@ -229,8 +229,12 @@ impl Run {
         let problem = |(id, name): &PeerKey| {
             clusters.iter().find(|it| it.id == *id)?.peers.get(name)?.node.as_ref()?.problem.clone()
         };
+        let unknown = |(id, _): &PeerKey| clusters.iter().find(|it| it.id == *id)?.unknown_state();
         self.terms.missed_peers = Some(outcome.missed.len() + outcome.lacking.len()).filter(|it| *it > 0);
-        let missed = outcome.missed.iter().map(|peer| (peer.clone(), problem(peer)));
+        let missed = outcome
+            .missed
+            .iter()
+            .map(|peer| (peer.clone(), unknown(peer).map(str::to_owned).or(problem(peer))));
         let (mut rows, mut missed) = (Vec::new(), Vec::from_iter(missed));
         for (peer, why) in outcome.lacking {
             if self.placed.of(&peer).next().is_none() {
@@ -241,7 +245,7 @@ impl Run {
         }
         self.placed.keep(&manager.db, rows).await?;
         let missed = missed.into_iter().take(MAX_IPS).map(|(peer, reason)| Missed {
-            offline_since: offline_since(&peer),
+            offline_since: offline_since(&peer).filter(|_| unknown(&peer).is_none()),
             cluster: peer.0,
             name: peer.1,
             reason,

@@ -1,6 +1,6 @@
 //! Who changed what, and who was refused. A record is written before the change, so that there is no change without one.
 //!
-//! The row's `change` holds `before`, `after` and `target`. Names are stored in it, so that a search finds them and a deletion leaves them.
+//! The row's `change` holds `before`, `after`, `target` and a job's `type`. Names are stored in it, so that a search finds them and a deletion leaves them.
 
 mod names;
 
@@ -68,7 +68,7 @@ impl Record {
     /// Takes the name of a new record from the request, so that a refusal has it too.
     pub async fn named_by(mut self, request: &mut Request) -> Self {
         if self.row.method == "POST" {
-            self.details["target"] = names::of_body(request).await.into();
+            self.details = names::of_body(request).await.unwrap_or(self.details);
         }
         self
     }
@@ -232,7 +232,7 @@ fn view(row: audit::Model, clusters: &[cluster::Model]) -> AuditView {
         id: row.id,
         created_at: time(row.created_at),
         actor: row.actor,
-        action,
+        action: names::of_job(action, &change),
         target: change["target"].as_str().map(str::to_owned).or(names::of_change(&change)).or(in_path),
         credential: row.credential,
         address: row.address,

@@ -42,6 +42,10 @@ pub(super) struct JobView {
     args: PreheatArgs,
     /// Id of the user who started the job. 0 for a warm-up, or for a pod that waits for a node. -1 for a caller that Kubernetes has authorized.
     user_id: i64,
+    /// That user's name. Null if there is no such user.
+    user_name: Option<String>,
+    /// The number of peers, if the job is for certain peers in place of its scope, as a retry is.
+    named_peers: Option<usize>,
     scheduler_clusters: Vec<JobCluster>,
     /// A copy of `scheduler_clusters`, for Dragonfly's clients.
     seed_peer_clusters: Vec<JobCluster>,
@@ -106,7 +110,7 @@ struct JobPlatform {
 struct MissedPeer {
     scheduler_cluster_id: i64,
     peer: String,
-    /// Null for a connected peer.
+    /// Null for a connected peer, and if `reason` is `state unknown`, as it is without a scheduler.
     offline_since: Option<String>,
     /// Why the job had nothing for a peer that it chose, such as an image that lacks the peer's platform. Or why a Node has no peer.
     reason: Option<String>,
@@ -116,7 +120,7 @@ impl Listed for JobView {
     const FIELDS: &'static [&'static str] = &["id", "state", "outcome", "user_id", "bio"];
     const TIMES: &'static [&'static str] = &["url", "created_at"];
     const COLUMNS: &'static [&'static str] =
-        &["id", "state", "outcome", "missed_peers", "user_id", "bio", "url", "created_at"];
+        &["id", "state", "outcome", "missed_peers", "user_name", "bio", "url", "created_at"];
 }
 
 /// A cluster in which a job runs.
@@ -219,11 +223,16 @@ struct JobPlacement {
 }
 
 impl JobView {
-    pub fn of(job: &job::Model) -> Self {
-        Self::with(job, &[])
+    pub fn of(job: &job::Model, user_name: Option<String>) -> Self {
+        Self { user_name, ..Self::with(job, &[]) }
     }
 
-    pub fn with_progress(job: &job::Model, layers: &[Content], placements: &[Placement]) -> Self {
+    pub fn with_progress(
+        job: &job::Model,
+        user_name: Option<String>,
+        layers: &[Content],
+        placements: &[Placement],
+    ) -> Self {
         let Terms { missed, rate, .. } = Terms::of(job).unwrap_or_default();
         let freed =
             || placements.iter().map(|row| row.bytes_done.unsigned_abs()).fold(0, u64::saturating_add);
@@ -249,7 +258,7 @@ impl JobView {
             layers: layers.iter().map(Into::into).collect(),
             placements: placements.iter().map(Into::into).collect(),
         };
-        Self { progress: Some(progress), ..Self::with(job, placements) }
+        Self { progress: Some(progress), user_name, ..Self::with(job, placements) }
     }
 
     fn with(job: &job::Model, placements: &[Placement]) -> Self {
@@ -257,7 +266,8 @@ impl JobView {
         let is_counted = job.state == JobState::Success || terms.holders.is_some();
         let missed_peers = Some(terms.missed_count()).filter(|count| is_counted || *count > 0);
         let until = if job.state == JobState::Pending { Timestamp::now().0 } else { job.updated_at };
-        let Terms { args, request, holders, resolution, keep_seconds, .. } = terms;
+        let Terms { args, chosen, request, holders, resolution, keep_seconds, .. } = terms;
+        let is_named = clusters.iter().all(|id| chosen.iter().any(|(cluster, _)| cluster == id));
         let platform = |Variant { platforms, built_for, manifest, tasks, .. }| JobPlatform {
             platform: (!platforms.is_empty()).then(|| platforms.join(",")).or(built_for),
             manifest,
@@ -297,6 +307,8 @@ impl JobView {
             url: args.url.clone(),
             args,
             user_id: job.user_id,
+            user_name: None,
+            named_peers: is_named.then_some(chosen.len()),
             scheduler_clusters: clusters.clone(),
             seed_peer_clusters: clusters,
             note: job.note.clone(),

@@ -239,7 +239,7 @@ pub(super) async fn create(
     Sent(request): Sent<JobRequest>,
 ) -> Changed<Json<JobView>> {
     let job = add(&app, &caller, request).await?;
-    Ok((made(&job), Json(JobView::of(&job))))
+    Ok((made(&job), Json(JobView::of(&job, (!caller.is_pipeline()).then_some(caller.name)))))
 }
 
 /// Makes a job that begins at once.
@@ -290,7 +290,7 @@ pub(super) async fn retry(
     }
     let wish = Wish { login: login.check()?, ..app.rest_of(&ended).await? };
     let job = start(&app, &caller, wish).await?;
-    Ok((made(&job), Json(JobView::of(&job))))
+    Ok((made(&job), Json(JobView::of(&job, (!caller.is_pipeline()).then_some(caller.name)))))
 }
 
 /// `search` also looks at the arguments.
@@ -298,13 +298,15 @@ pub(super) async fn list(Call { app, caller }: Call, listing: Listing<JobView>) 
     let mut selection = listing.selection().clone();
     selection.equal.extend(caller.is_pipeline().then(|| ("user_id", caller.user_id.to_string())));
     let (jobs, total) = app.db.jobs(caller.reach.ids(), &selection).await?;
-    Ok(listing.answer(jobs.iter().map(JobView::of), total))
+    let names = app.db.user_names(jobs.iter().map(|job| job.user_id).collect()).await?;
+    Ok(listing.answer(jobs.iter().map(|job| JobView::of(job, names.get(&job.user_id).cloned())), total))
 }
 
 pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Result<Json<JobView>, ApiError> {
     let job = find(&app, &caller, id).await?;
     let (layers, placements) = (app.db.layers(id).await?, app.db.placements(id).await?);
-    Ok(Json(JobView::with_progress(&job, &layers, &placements)))
+    let user_name = app.db.user(job.user_id).await?.map(|user| user.name);
+    Ok(Json(JobView::with_progress(&job, user_name, &layers, &placements)))
 }
 
 /// Ends a job that is under way: peers keep what has come. One that has ended stays as it is.

@@ -86,7 +86,11 @@ pub(super) async fn list(
     uri: Uri,
 ) -> Paged<Preheated> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
-    let jobs = jobs_named(&app, &caller, &query.image).await?;
+    let mut jobs = jobs_named(&app, &caller, &query.image).await?;
+    let failed =
+        jobs.iter().filter(|(job, _)| job.state == JobState::Failure).map(|(job, _)| job.id).collect();
+    let placed = app.db.placed_jobs(failed).await?;
+    jobs.retain(|(job, _)| job.state != JobState::Failure || placed.contains(&job.id));
     let clusters = app.db.clusters().await?;
     let all = brought(&jobs, &clusters);
     if page.of(&all).len() > MAX_ROWS {

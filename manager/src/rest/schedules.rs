@@ -41,6 +41,8 @@ pub(super) struct ScheduleView {
     bio: String,
     paused: bool,
     user_id: i64,
+    /// That user's name.
+    user_name: Option<String>,
     /// Time of the next run. Null while the schedule is paused.
     next_at: Option<String>,
     last_job_id: Option<i64>,
@@ -57,6 +59,17 @@ impl Listed for ScheduleView {
     const FIELDS: &'static [&'static str] =
         &["id", "cron", "image", "paused", "user_id", "last_job_id", "note"];
     const TIMES: &'static [&'static str] = &["next_at", "created_at"];
+    const COLUMNS: &'static [&'static str] = &[
+        "id",
+        "cron",
+        "image",
+        "paused",
+        "user_name",
+        "next_at",
+        "last_job_id",
+        "last_outcome",
+        "last_cause",
+    ];
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -108,9 +121,10 @@ pub(super) struct SchedulePatch {
 }
 
 pub(super) async fn list(Call { app, caller }: Call, listing: Listing<ScheduleView>) -> Paged<ScheduleView> {
-    let mut views = Vec::new();
-    for row in app.db.schedules().await? {
-        views.push(ScheduleView::of(&app, &row).await?);
+    let (mut views, rows) = (Vec::new(), app.db.schedules().await?);
+    let names = app.db.user_names(rows.iter().map(|row| row.user_id).collect()).await?;
+    for row in rows {
+        views.push(ScheduleView::with(&app, &row, names.get(&row.user_id).cloned()).await?);
     }
     Ok(listing.cut(views.into_iter().filter(|view| view.is_shown_to(&caller))))
 }
@@ -233,6 +247,10 @@ impl ScheduleView {
     }
 
     async fn of(app: &App, row: &schedule::Model) -> Result<Self, ApiError> {
+        Self::with(app, row, app.db.user(row.user_id).await?.map(|user| user.name)).await
+    }
+
+    async fn with(app: &App, row: &schedule::Model, user_name: Option<String>) -> Result<Self, ApiError> {
         let args: PreheatArgs = serde_json::from_str(&row.args).unwrap_or_default();
         let jobs = app.last_run(row).await?;
         let worst = jobs.iter().min_by_key(|job| match outcome(job) {
@@ -256,6 +274,7 @@ impl ScheduleView {
             bio: row.bio.clone(),
             paused: row.paused,
             user_id: row.user_id,
+            user_name,
             next_at: (!row.paused).then(|| time(row.next_at)),
             last_job_id: row.last_job_id,
             note: row.note.clone(),

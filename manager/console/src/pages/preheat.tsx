@@ -44,10 +44,10 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   );
 }
 
-function aboutOf({ args, platforms, bio }: Job) {
+function aboutOf({ args, platforms, bio, user_name: user }: Job) {
   const named = args.type || args.own_platforms ? [] : [args.platform];
   const resolved = platforms.map(({ platform, manifest }) => `${platform ?? ""} ${short(manifest)}`.trim());
-  return [args.url, ...(resolved.length ? resolved : named), bio].filter(Boolean).join(" · ");
+  return [args.url, ...(resolved.length ? resolved : named), bio, user && t("Started by {0}", user)].filter(Boolean).join(" · ");
 }
 
 function Actions(job: Job) {

@@ -54,6 +54,7 @@ export function PreheatsPage() {
                 ],
                 [t("State"), (row) => <OutcomeBadge outcome={row.outcome} missed={row.missed_peers} />],
                 [t("Where"), scopeOf],
+                [t("User"), (row) => row.user_name ?? "–", "minor"],
                 [t("Created"), (row) => date(row.created_at)],
                 [t("Duration"), (row) => duration(row.duration_ms), "minor"],
               ]}

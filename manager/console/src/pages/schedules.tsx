@@ -16,6 +16,7 @@ type Schedule = {
   cluster_ids: number[];
   paused: boolean;
   user_id: number;
+  user_name: string | null;
   next_at: string | null;
   last_job_id: number | null;
   last_outcome: Job["outcome"] | null;
@@ -75,6 +76,7 @@ export function Schedules() {
                   </div>
                 ),
               ],
+              [t("User"), (row) => row.user_name ?? "–", "minor"],
               [t("Times (UTC)"), (row) => <code style={{ whiteSpace: "nowrap" }}>{row.cron}</code>],
               [t("Next run"), (row) => (row.next_at ? zonedDate(row.next_at) : t("Paused"))],
               [t("Last preheat"), lastRunOf],

@@ -2,6 +2,7 @@ import { Button, type ButtonProps, Code, CopyButton, Group, Modal, Stack, Text }
 import { Fragment, type ReactNode, createContext, use, useEffect, useState } from "react";
 import { type Answer, type Live, Refused, request } from "../api";
 import { Conflict, type Draft, draftOf, save } from "../drafts";
+import { date } from "../format";
 import { t } from "../i18n";
 import { Failure, Loaded } from "./layout";
 import { useReach } from "./rights";
@@ -196,6 +197,9 @@ const KINDS: Record<string, string> = {
   application: t("Applications"),
   host: t("Hosts"),
 };
+/** A session's name ends with the time of its start in parentheses. */
+const nameOf = ({ kind, name }: { kind: string; name: string }) =>
+  kind === "session" ? name.replace(/[^(]+(?=\)$)/, (at) => date(at)) : name;
 
 type DeleteProps = { path: string; verb?: string; look?: ButtonProps; onDeleted?: () => void; children?: ReactNode };
 
@@ -217,7 +221,7 @@ function Deleting({ path, verb, onDeleted, children, read }: DeleteProps & { ver
       {dependents.length > 0 && <Text>{t("This also removes:")}</Text>}
       {[...new Set(dependents.map(({ kind }) => kind))].map((kind) => (
         <Text key={kind} size="sm">
-          <b>{KINDS[kind] ?? kind}:</b> {dependents.flatMap((one) => (one.kind === kind ? one.name : [])).join(", ")}
+          <b>{KINDS[kind] ?? kind}:</b> {dependents.flatMap((one) => (one.kind === kind ? nameOf(one) : [])).join(", ")}
         </Text>
       ))}
     </DialogForm>

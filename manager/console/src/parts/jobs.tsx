@@ -19,7 +19,8 @@ export const namesFiles = (name: string) =>
   name.includes("://") && !name.startsWith("oci://") && !/\/v2\/.+\/manifests\//.test(name);
 
 export const isRemoval = (job?: Job) => job?.type === "delete_task";
-export const scopeOf = ({ args }: Pick<Job, "args">) => (args.selector ? `${peersOf(args)} · ${args.selector}` : peersOf(args));
+export const scopeOf = ({ args, named_peers: named }: Pick<Job, "args" | "named_peers">) =>
+  [named ? t("Named peers: {0}", named) : peersOf(args), args.selector].filter(Boolean).join(" · ");
 
 function peersOf({ ips, count, percentage, scope }: Job["args"]) {
   if (ips) return t("Named peers: {0}", ips.length);

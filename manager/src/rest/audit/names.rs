@@ -4,15 +4,18 @@ use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use d7y_manager_db::DbError;
 use d7y_manager_db::entity::cluster;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::manager::Manager;
+use crate::preheat::REMOVAL;
 
 /// A larger request is recorded without the name in its body, because refused requests are read too.
 const MAX_BODY_BYTES: usize = 64 << 10;
 const MAX_NAME_CHARS: usize = 255;
 /// A route's summary names its action before the first of these.
 const ACTION_ENDS: [&str; 6] = [";", ":", " that ", " with its ", ", and ", ", as "];
+/// The actions of the routes that start a job, by the job's type.
+const JOB_ACTIONS: [(&str, &str); 2] = [("preheat", "Start a preheat"), (REMOVAL, "Start a removal")];
 /// The records that belong to no route, by path.
 const OTHER_ACTIONS: [(&str, &str); 4] = [
     ("login", "Sign in"),
@@ -36,6 +39,12 @@ pub(super) fn of_request(method: &str, path: &str) -> (String, Option<String>) {
     });
     let other = OTHER_ACTIONS.iter().find(|(known, _)| *known == path);
     routed.unwrap_or_else(|| (other.map_or_else(|| format!("{method} {path}"), |it| it.1.to_owned()), None))
+}
+
+/// Replaces the action of a route that starts a job, if the record has the job's type.
+pub(super) fn of_job(action: String, change: &Value) -> String {
+    let known = JOB_ACTIONS.iter().find(|it| change["type"] == it.0 || change["after"]["type"] == it.0);
+    known.filter(|_| action.starts_with(JOB_ACTIONS[0].1)).map_or(action, |it| it.1.to_owned())
 }
 
 /// The name of the row that a path such as `/api/v1/users/3/password` addresses, followed by its owner's.
@@ -71,12 +80,14 @@ pub(super) async fn of_path(app: &Manager, path: &str) -> Result<Option<String>,
     Ok(Some(name + owner.as_deref().unwrap_or_default()))
 }
 
-/// The name that a request's body gives. The request keeps its body.
-pub(super) async fn of_body(request: &mut Request) -> Option<String> {
+/// The `target` and the job's `type` that a request's body gives. The request keeps its body.
+pub(super) async fn of_body(request: &mut Request) -> Option<Value> {
     request.body().size_hint().upper().filter(|bytes| *bytes <= MAX_BODY_BYTES as u64)?;
     let body = to_bytes(std::mem::take(request.body_mut()), MAX_BODY_BYTES).await.ok()?;
     *request.body_mut() = Body::from(body.clone());
-    of_fields(&serde_json::from_slice(&body).ok()?)
+    let fields: Value = serde_json::from_slice(&body).ok()?;
+    let kind = JOB_ACTIONS.iter().map(|it| it.0).find(|kind| fields["type"] == *kind);
+    Some(json!({ "target": of_fields(&fields), "type": kind }))
 }
 
 pub(super) fn of_change(change: &Value) -> Option<String> {
@@ -126,6 +137,7 @@ mod tests {
         let lines = include_str!("../../../console/src/zh-actions.ts").lines();
         let translated: BTreeSet<_> = lines.filter_map(|line| line.split('"').nth(1)).collect();
         let mut actions = BTreeSet::from(OTHER_ACTIONS.map(|(_, action)| action.to_owned()));
+        actions.extend(JOB_ACTIONS.map(|(_, action)| action.to_owned()));
         let mut recorded = actions.clone();
         for (path, methods) in crate::rest::openapi()["paths"].as_object().unwrap() {
             for (method, operation) in methods.as_object().unwrap() {

@@ -14,6 +14,7 @@ async fn audit_names_the_target_of_done_failed_and_refused_requests() {
     let (api, root) = Api::with_root().await;
     let guest = api.token(2, &[]).await;
     let job = |url: &str| json!({ "type": "preheat", "args": { "url": url } });
+    let removal = json!({ "type": "delete_task", "args": { "url": "app:1" } });
     let ann = json!({ "name": "ann", "role": "guest" });
     for (by, request, body, expected) in [
         (&root, "POST users", ann.clone(), "root | Create a user | ann | 200"),
@@ -25,31 +26,19 @@ async fn audit_names_the_target_of_done_failed_and_refused_requests() {
         (&root, "DELETE users/3", json!({}), "root | Delete a user | ann | 200"),
         (&root, "DELETE users/3", json!({}), "root | Delete a user | #3 | 404"),
         (&guest, "DELETE hosts/node-1", json!({}), "guest | Revoke a host | node-1 | 403"),
-        (
-            &root,
-            "POST jobs",
-            job("r.example/a:1"),
-            "root | Start a preheat, or a removal | r.example/a:1 | 200",
-        ),
+        (&root, "POST jobs", job("r.example/a:1"), "root | Start a preheat | r.example/a:1 | 200"),
         (&guest, "DELETE jobs/1", json!({}), "guest | Cancel a job | r.example/a:1 (root) | 403"),
         (
             &guest,
             "POST jobs",
             job("https://r.example/a?sig=x"),
-            "guest | Start a preheat, or a removal | https://r.example/a | 403",
+            "guest | Start a preheat | https://r.example/a | 403",
         ),
-        (
-            &guest,
-            "POST jobs",
-            job("https://me:x@r.example/a"),
-            "guest | Start a preheat, or a removal | - | 403",
-        ),
-        (
-            &guest,
-            "POST jobs",
-            job("hf://a/b@v1"),
-            "guest | Start a preheat, or a removal | hf://a/b@v1 | 403",
-        ),
+        (&guest, "POST jobs", job("https://me:x@r.example/a"), "guest | Start a preheat | - | 403"),
+        (&guest, "POST jobs", job("hf://a/b@v1"), "guest | Start a preheat | hf://a/b@v1 | 403"),
+        (&root, "POST jobs", removal.clone(), "root | Start a removal | app:1 | 200"),
+        (&guest, "POST jobs", removal, "guest | Start a removal | app:1 | 403"),
+        (&guest, "POST jobs", json!({}), "guest | Start a preheat, or a removal | - | 403"),
         (&root, "DELETE personal-access-tokens/2", json!({}), "root | Revoke a token | test (guest) | 200"),
     ] {
         let (method, path) = request.split_once(' ').unwrap();

@@ -102,6 +102,21 @@ async fn a_tenant_has_the_jobs_of_his_clusters_and_hears_of_no_other() {
     api.expect(403, "PATCH clusters/2", &tenant, json!({ "warm_up": ["app"] })).await;
 }
 
+#[tokio::test]
+async fn preheated_omits_a_job_that_failed_before_it_chose_a_peer() {
+    let (api, root) = site(1).await;
+    for job in 1..=2 {
+        api.preheat(200, &root, &["default"], &[]).await;
+        api.manager.db.keep_layers(job, DIGEST, &[], Timestamp::now()).await.unwrap();
+    }
+    api.place(1, 1, "node-1-0", PlacementState::Done).await;
+    for job in 1..=2 {
+        api.end_job(job, JobState::Failure).await;
+    }
+    let rows = api.get("preheated", &root).await;
+    assert!(rows[0]["job_id"] == 1 && rows[1].is_null(), "{rows}");
+}
+
 /// Neither a stored login nor one in the manager's own files, however the job comes about.
 #[tokio::test]
 async fn a_tenant_reads_a_registry_with_his_own_login_alone() {

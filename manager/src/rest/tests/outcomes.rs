@@ -78,6 +78,8 @@ async fn retry_of_a_success_is_for_its_missed_nodes() {
         let id = retry["id"].as_i64().unwrap();
         let row = api.manager.db.job(id).await.unwrap().unwrap();
         assert_eq!(row.kind, kind);
+        assert_eq!(retry["named_peers"], 1);
+        assert!(api.get(&format!("jobs/{job}"), &root).await["named_peers"].is_null());
         assert_eq!(crate::preheat::Terms::of(&row).unwrap().chosen, [(1, "offline".to_owned())]);
         api.end_with_note(id, JobState::Success, "").await;
         api.expect(409, &format!("POST jobs/{id}/retry"), &root, json!({})).await;

@@ -55,18 +55,18 @@ async fn pin_of_another_user_cannot_be_removed_or_shortened_under_any_name() {
         pin("other", "ab", "0s"),
         pin("model", "ab", "1h"),
     ] {
-        refused(&api, &ann, job, "job 1 of another user pins it").await;
+        refused(&api, &ann, job, "job 1 of user root pins it").await;
     }
     // Peers give another list its own pin.
     done(&api, &ann, pin("overlap", "ac", "1h"), 0).await;
     done(&api, &ann, removal("overlap", ""), 0).await;
 
     // A token needs the scope too.
-    refused(&api, &api.token(1, &["jobs"]).await, removal("model", ""), "job 3 of another user").await;
+    refused(&api, &api.token(1, &["jobs"]).await, removal("model", ""), "job 3 of user ann").await;
     let mut on_one_node = removal("model", "");
     on_one_node["args"]["ips"] = json!(["node-1-0"]);
     done(&api, &root, on_one_node, 0).await;
-    refused(&api, &ann, removal("mine", ""), "job 1 of another user").await;
+    refused(&api, &ann, removal("mine", ""), "job 1 of user root").await;
     done(&api, &root, removal("model", ""), 0).await;
     done(&api, &ann, removal("mine", ""), 0).await;
 }
@@ -77,12 +77,12 @@ async fn preheat_of_another_user_is_removed_only_after_its_keep_time_by_a_user_w
     let ann = preheater(&api, "ann").await;
     done(&api, &root, files("preheat", "new", "a", None), 0).await;
     done(&api, &root, files("preheat", "old", "b", None), 2).await;
-    refused(&api, &ann, removal("old", ""), "job 2 of another user has preheated it").await;
+    refused(&api, &ann, removal("old", ""), "job 2 of user root has preheated it").await;
     for (name, letter) in [("new", "a"), ("old", "b")] {
         done(&api, &ann, pin(name, letter, "1h"), 0).await;
     }
     for job in [removal("new", ""), pin("new", "a", "0s")] {
-        refused(&api, &ann, job, "job 1 of another user keeps it").await;
+        refused(&api, &ann, job, "job 1 of user root keeps it").await;
     }
     done(&api, &ann, removal("old", ""), 0).await;
 }
@@ -102,8 +102,31 @@ async fn pin_holds_in_its_clusters_and_outlasts_pruning() {
     let day = Duration::from_secs(24 * 3600);
     let (tomorrow, yesterday) = (Timestamp::now().plus(day), Timestamp::now().minus(day));
     assert_eq!(api.manager.db.prune_jobs(tomorrow, 1, yesterday).await.unwrap(), 3);
-    refused(&api, &ann, placed(removal("model", "a"), "east"), "job 1 of another user").await;
+    refused(&api, &ann, placed(removal("model", "a"), "east"), "job 1 of user root").await;
     assert_eq!(api.manager.db.prune_jobs(tomorrow, 1, tomorrow).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn jobs_and_schedules_name_their_owners() {
+    let (api, root) = site(0).await;
+    let ann = preheater(&api, "ann").await;
+    for (list, new, shown) in [
+        ("jobs", files("preheat", "model", "a", None), ["user_name", "outcome", "missed_peers"]),
+        (
+            "schedules",
+            json!({ "cron": "0 3 * * *", "image": "app" }),
+            ["user_name", "last_outcome", "last_cause"],
+        ),
+    ] {
+        for (login, name) in [(&root, "root"), (&ann, "ann")] {
+            assert_eq!(api.expect(200, &format!("POST {list}"), login, new.clone()).await["user_name"], name);
+        }
+        let rows = api.get(&format!("{list}?sort=id"), &ann).await;
+        assert_eq!([&rows[0]["user_name"], &rows[1]["user_name"]], ["root", "ann"]);
+        assert_eq!(api.get(&format!("{list}/1"), &ann).await["user_name"], "root");
+        let columns = &crate::rest::openapi()["paths"][format!("/api/v1/{list}")]["get"]["x-columns"];
+        assert!(shown.iter().all(|name| columns.as_array().unwrap().contains(&json!(name))), "{columns}");
+    }
 }
 
 #[tokio::test]

@@ -89,7 +89,8 @@ impl Job {
     /// False if only peers are missing for a reason that a retry does not remove, such as a Node without d7y.
     pub fn can_retry(&self) -> bool {
         let (totals, missed) = (self.totals(), items(&self.answer["progress"]["missed"]));
-        totals.peers > totals.peers_done || missed.iter().any(|it| it["reason"].is_null())
+        totals.peers > totals.peers_done
+            || missed.iter().any(|it| it["reason"].is_null() || it["reason"] == "state unknown")
     }
 
     pub fn placements(&self) -> &[Value] {

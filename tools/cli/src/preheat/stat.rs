@@ -16,6 +16,8 @@ const ROWS: usize = 50;
 const NAMED: usize = 3;
 const UNTIL: &str = "A peer keeps preheated content for an hour, and then until it needs the space (store.limit; least recently used \
                      first) or the image is removed from the node. UNTIL shows the holder that will evict it first.";
+const NOTHING: &str = "No preheated content was found. `d7y job ls` also lists jobs that have not reached a peer, and why. \
+                       Finished jobs are kept for `jobs.keepFor`.\n";
 
 pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
@@ -37,13 +39,14 @@ pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
         if let Some(why) = row["silent"].as_str() {
             eprintln!("d7y: cannot count all copies of {url} in cluster {cluster}: {why}");
         }
-        table.row([url, platform, cluster, job, at, whole, part, on.join(","), until(&row["tenures"][0])]);
+        let until = if row["whole"] == 0 { "-".to_owned() } else { until(&row["tenures"][0]) };
+        table.row([url, platform, cluster, job, at, whole, part, on.join(","), until]);
     }
     if rows.len() == ROWS {
         eprintln!("d7y: these are the newest {ROWS}; name an image for others");
     }
     match rows.is_empty() {
-        true => form.print(&answer, "No preheat job was found. Finished jobs are kept for `jobs.keepFor`.\n"),
+        true => form.print(&answer, NOTHING),
         false => form.print(&answer, &format!("{}\n{UNTIL}\n", table.text())),
     }
 }

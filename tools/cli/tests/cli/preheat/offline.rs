@@ -81,3 +81,20 @@ async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
     site.wait("live/overview", |overview| overview["clusters"][0]["offline"] == 0).await;
     site.check(&["--retry", "2"], 0, &["done", " 1/1 "]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preheat_without_a_scheduler_calls_no_peer_offline_and_lists_no_content() {
+    let (registry, _) = registry_with_app().await;
+    let (site, image) = (Site::alone().await, format!("{}/app:1", registry.host()));
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    tokio::task::block_in_place(|| runtime.block_on(site.add_scheduler("")));
+    let (scheduler, _node) = (Mortal(Some(runtime)), site.mortal_node("a"));
+    site.wait("peers", |peers| peers[0].is_object()).await;
+    drop(scheduler);
+    site.wait("live/overview", |overview| overview["clusters"][0]["unknown"].is_string()).await;
+    site.check(&[&image, "--scope", "all-peers"], 1, &["scheduler", "node-a (state unknown)", "--retry 1"]);
+    let job = site.wait("jobs/1", |job| job["outcome"] == "failed").await;
+    let missed = &job["progress"]["missed"][0];
+    assert!(missed["offline_since"].is_null() && missed["reason"] == "state unknown", "{missed}");
+    site.check(&["stat"], 0, &["No preheated content was found", "d7y job ls"]);
+}

@@ -23,8 +23,10 @@ async fn pin_of_another_user_survives_other_names_and_shared_layers() {
         exchange(site.rest, "POST /api/v1/personal-access-tokens", login, r#"{"name":"ann"}"#).await;
     let token = made["token"].as_str().unwrap();
     for name in [&pinned, &alias, &by_digest] {
-        let refusal = ["job 1 of another user pins it"];
-        site.preheat(token, &["rm", name]).check(1, &refusal);
+        let refusal = ["job 1 of user root pins it"];
+        let ended = site.preheat(token, &["rm", name]);
+        ended.check(1, &refusal);
+        assert!(ended.stderr.matches("cannot be removed").count() <= 1, "{ended:?}");
         for until in ["0s", "1h"] {
             site.preheat(token, &[name, "--scope", "all-peers", "--pin-until", until]).check(1, &refusal);
         }
@@ -32,4 +34,7 @@ async fn pin_of_another_user_survives_other_names_and_shared_layers() {
     site.preheat(token, &[&mine, "--scope", "all-peers", "--pin-until", "1h"]).check(0, &[]);
     site.preheat(token, &["rm", &mine]).check(0, &[]);
     assert_eq!(layers.each_ref().map(|layer| site.has("", layer)), [true, false]);
+    site.until(&["stat", &mine], |rows| rows[0]["whole"] == 0).await;
+    let ended = site.preheat(token, &["stat", &mine]);
+    assert!(ended.stdout.lines().nth(1).unwrap().trim_end().ends_with(" -"), "{ended:?}");
 }
