@@ -20,7 +20,7 @@ use d7y_origin::{
     FileAccess, Hub, HubFile, LISTING_TIMEOUT, OriginError, Permission, RepositoryName, Resolved,
     is_same_for_both,
 };
-use d7y_types::{FileRef, Sha256Digest};
+use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use http::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, LINK, LOCATION,
 };
@@ -33,15 +33,13 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use url::Url;
 
-use self::listed::{Directories, Listed};
+use self::listed::{Directories, ListedFile, MAX_LISTING_BYTES, name_to_list, tag_of};
 use self::pinned::Snapshots;
 use crate::config::HubConfig;
 use crate::front::gateway::{Bypass, Gateway, Offer};
 use crate::front::web::{self, Visit, WebAnswer};
 use d7y_peer_engine::metrics::Way;
 
-/// A page of a listing has 1,000 entries of some hundred bytes.
-const MAX_LISTING_BYTES: usize = 8 << 20;
 /// Of all listings that are held in memory.
 const LISTINGS_BYTES: usize = 64 << 20;
 /// A GET that follows its HEAD within this time costs the hub no second request: those are rationed.
@@ -183,7 +181,7 @@ impl HubEndpoint {
         let listed = snapshot.file(&name.path);
         let is_by_xet = listed.as_ref().is_some_and(|listed| listed.bytes >= self.xet_from);
         if is_by_xet || snapshot.permission() == Permission::Confirmed {
-            let known = listed.as_ref().map(|it| Listed { bytes: it.bytes, digest: it.digest });
+            let known = listed.as_ref().map(|it| ListedFile { bytes: it.bytes, digest: it.digest });
             let is_in_git = known.is_some_and(|it| it.digest.is_none());
             // A small file has the snapshot's name in any case, so that it is found in the cache during an outage.
             match self.resolve(request.method(), url, token, known.and_then(|it| it.digest)).await {
@@ -200,6 +198,74 @@ impl HubEndpoint {
             self.gateway.services.engine.access.keep_private(&mut found.file, &found.access);
         }
         Ok(Ok(Resolved::File(Box::new(HubFile { xet_hash: None, ..found }))))
+    }
+
+    /// Adds what the hub's response lacks. `known` comes from a snapshot. The inner error is the refusal if the listing fails.
+    async fn complete(
+        &self,
+        mut resolved: Resolved,
+        request: &Request<Incoming>,
+        url: &Url,
+        known: Option<ListedFile>,
+    ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
+        let token = request.headers().get(AUTHORIZATION);
+        let name = name_to_list(&resolved, request.uri().path());
+        let listed = match (known, name) {
+            (None, Some(name)) => match Box::pin(self.directories.find(&self.hub, &name, token)).await {
+                Ok(listed) => listed,
+                Err(error) => {
+                    let problem =
+                        format!("failed to look up the file's sha256 in the hub's listing: {error:#}");
+                    return Ok(Err(self.gateway.refuse(StatusCode::BAD_GATEWAY, &problem)));
+                }
+            },
+            _ => known,
+        };
+        let Some(listed) = listed.filter(|it| it.bytes > 0) else { return Ok(Ok(resolved)) };
+        let is_redirect = matches!(&resolved, Resolved::Other(answer) if answer.status().is_redirection());
+        if is_redirect && listed.digest.is_some() {
+            // The listing may confirm the redirect's tag, and its signed URL is then used.
+            resolved = self.resolve(&Method::HEAD, url, token, listed.digest).await?;
+        }
+        if let Resolved::File(found) = &mut resolved {
+            if found.file.digest.is_none() {
+                (found.file.digest, found.file.version.bytes) = (listed.digest, Some(listed.bytes));
+            }
+        } else if let Some(found) = self.at_commit(url, token, &resolved, listed) {
+            resolved = Resolved::File(Box::new(found));
+        }
+        Ok(Ok(resolved))
+    }
+
+    /// The file under its URL at the commit, which fixes its content without a validator.
+    fn at_commit(
+        &self,
+        url: &Url,
+        token: Option<&HeaderValue>,
+        resolved: &Resolved,
+        listed: ListedFile,
+    ) -> Option<HubFile> {
+        let (Resolved::Other(answer), Some(commit)) = (resolved, resolved.commit_to_list()) else {
+            return None;
+        };
+        let entity_tag = match listed.digest {
+            Some(digest) => web::value(format!("\"{}\"", digest.to_hex())),
+            None => tag_of(answer.headers())?.clone(),
+        };
+        let token = token.map(HeaderValue::to_str).transpose().ok()?;
+        let access = FileAccess::with_headers(token.map(|token| ("Authorization", token))).ok()?.restricted();
+        let file = FileRef {
+            digest: listed.digest,
+            tag: self.hub.endpoint().to_owned(),
+            title: self.hub.title(url).unwrap_or_default(),
+            ..FileRef::new(String::new(), FileVersion { bytes: Some(listed.bytes), ..FileVersion::default() })
+        };
+        let mut found = HubFile { file, access, commit: commit.parse().ok()?, entity_tag, xet_hash: None };
+        found.file.url = found.pin(url.as_str().split('?').next()?)?;
+        if token.is_some() {
+            self.gateway.services.engine.access.keep_private(&mut found.file, &found.access);
+        }
+        Some(found)
     }
 
     async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Passed> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use d7y_identity::Identity;
 use d7y_origin::PullToken;
 use d7y_origin::image::ImageName;
+use d7y_peer_core::policy::STOP_SPREADS;
 use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
 use d7y_proto::digest_from_wire;
@@ -152,6 +153,10 @@ impl Preheater {
             if let Some(job) = job {
                 job.gone().await;
             }
+            cache.stop_openings(&tasks);
+            cache.stop_downloads(&tasks).await;
+            // Until the stop has spread, an index may still arrive, and another peer's last request may resume a download.
+            tokio::time::sleep(STOP_SPREADS).await;
             cache.stop_downloads(&tasks).await;
         });
     }

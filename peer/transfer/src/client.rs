@@ -216,7 +216,7 @@ impl Connection {
 /// A connection that opens one task. Pieces are sent to it about as fast as [`Self::next`] is called.
 #[derive(Debug)]
 pub struct OpenStream {
-    link: Link,
+    link: PeerSocket,
     incoming: Incoming,
     /// The server's last request for the blob. `None` unless the Open supplies it, and the server's certificate is a seed's.
     supply: Option<watch::Sender<(u32, SupplyRequest)>>,
@@ -248,12 +248,12 @@ impl OpenStream {
         let to = open.server_role();
         let (Greeted { reader, writer, hello, channel }, is_seed) = greet(&address, me, to, timeout).await?;
         let (address, peer_id, writer) = (address.to_string(), hello.name(), Arc::new(writer.into()));
-        let link = Link { address, to, peer_id, is_seed, channel, connected: Instant::now(), writer };
+        let link = PeerSocket { address, to, peer_id, is_seed, channel, connected: Instant::now(), writer };
         link.send_open(open, key).await.map_err(|error| ClientError::Wire(link.address.clone(), error))?;
         Ok(Self::new(link, reader, &hello, open))
     }
 
-    fn new(link: Link, reader: Reader, hello: &Hello, open: &Open) -> Self {
+    fn new(link: PeerSocket, reader: Reader, hello: &Hello, open: &Open) -> Self {
         Self {
             incoming: Incoming::new(reader, hello.connection_number.map(|number| (number, link.channel))),
             supply: (open.supplies && link.is_seed).then(watch::Sender::default),
@@ -267,7 +267,7 @@ impl OpenStream {
     }
 
     /// The connection, if both directions are between two frames. An answer to a request for the blob may have stopped within one.
-    pub(crate) fn into_idle(self) -> Option<(Link, Reader)> {
+    pub(crate) fn into_idle(self) -> Option<(PeerSocket, Reader)> {
         let is_idle = self.has_outcome && self.supply.is_none_or(|request| request.borrow().0 == 0);
         is_idle.then_some(self.link).zip(self.incoming.into_reader())
     }
@@ -345,7 +345,7 @@ impl OpenStream {
 
 /// The part of a connection that outlasts an opening. It holds no ticket, key or grant.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct PeerSocket {
     pub address: String,
     pub to: Component,
     peer_id: Arc<str>,
@@ -355,7 +355,7 @@ pub(crate) struct Link {
     pub writer: Arc<tokio::sync::Mutex<Writer>>,
 }
 
-impl Link {
+impl PeerSocket {
     async fn send_open(&self, open: &Open, key: Option<AccessKey>) -> Result<(), WireError> {
         let ticket = key.map(|key| key.ticket(open.content.task(), self.channel)).or(open.ticket);
         let request = Open { ticket, supplies: open.supplies && self.is_seed, ..open.clone() }.encode();

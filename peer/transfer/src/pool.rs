@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::{Link, OpenStream};
+use crate::client::{OpenStream, PeerSocket};
 use crate::connection::send_hello;
 use crate::greeting::ClientError;
 use crate::request::Open;
@@ -27,7 +27,7 @@ pub struct OpenPool {
 }
 
 /// A connection, and the task that closes it at the end of its lifetime.
-type Idle = (Link, Reader, AbortOnDropHandle<()>);
+type Idle = (PeerSocket, Reader, AbortOnDropHandle<()>);
 
 impl OpenPool {
     /// Connections are reused until `lifetime` after their handshake.

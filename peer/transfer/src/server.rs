@@ -132,22 +132,23 @@ impl<P: Provider> Server<P> {
                 () = async { stopping.cancelled().await; tokio::time::sleep(LAST_CALL).await } => Ok(()),
             };
         }
-        let asker = Asker { peer_id: hello.name(), party, channel };
+        let mut client = Requester { asker: Asker { peer_id: hello.name(), party, channel }, reader };
         // An idle connection must not delay the server's stop.
         let (weak, mut under_way) = (Arc::downgrade(&under_way), Some(under_way));
         while let Some(held) = under_way {
             // Without a first request, the order is kept in any case.
             let joined = Joined { slots, members, is_ordered: first != Some(Kind::Bind as u8) };
             let stop = Stop { closing: closing.clone(), stopping: stopping.clone(), under_way: held };
-            let Some(kept) = self.serve_requests(&asker, &mut reader, (output, joined), stop).await? else {
+            let Some(kept) = self.serve_requests(&mut client, output, joined, stop).await? else {
                 break;
             };
             drop((group, place));
-            let Some(next) = self.next_open(&asker.party, &mut reader, greeted_at, &closing).await else {
+            let Some(next) = self.next_open(&mut client, greeted_at, &closing).await else {
                 break;
             };
             (output, place, under_way) = (kept, next, weak.upgrade());
-            (group, slots, members) = groups.open(asker.party.clone(), channel, output.direct.is_some());
+            (group, slots, members) =
+                groups.open(client.asker.party.clone(), channel, output.direct.is_some());
             send_hello(&mut output.writer, &provider.peer_id(), provider.asks_for_tickets(), group.number())
                 .await?;
         }
@@ -157,8 +158,7 @@ impl<P: Provider> Server<P> {
     /// Waits for another Open, and returns the connection's new place. The limit counts from the handshake, which checked the certificate.
     async fn next_open(
         &self,
-        party: &Party,
-        reader: &mut Reader,
+        Requester { asker: Asker { party, .. }, reader }: &mut Requester,
         greeted_at: Instant,
         closing: &CancellationToken,
     ) -> Option<Quota> {
@@ -171,9 +171,9 @@ impl<P: Provider> Server<P> {
     /// Serves one opening, or requests for chunks. Returns the socket if the client keeps it for another opening.
     async fn serve_requests(
         &self,
-        asker: &Asker,
-        reader: &mut Reader,
-        (output, joined): (Output, Joined),
+        Requester { asker, reader }: &mut Requester,
+        output: Output,
+        joined: Joined,
         Stop { closing, stopping, under_way }: Stop,
     ) -> Result<Option<Output>, WireError> {
         let Self { provider, limits, memory, .. } = self;
@@ -279,6 +279,11 @@ struct Admitted {
     party: Party,
     place: Quota,
     direct: Option<DirectSocket>,
+}
+
+struct Requester {
+    asker: Asker,
+    reader: Reader,
 }
 
 struct Connection<P> {

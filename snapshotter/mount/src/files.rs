@@ -9,6 +9,7 @@ mod copy;
 mod last_read;
 mod liveness;
 mod locate;
+mod miss;
 mod opens;
 mod order;
 mod own_copy;
@@ -33,9 +34,9 @@ use bytes::Bytes;
 use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError, ProtocolFault};
 use d7y_peer::Config;
-use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_client::LocalClient;
 use d7y_peer_core::{Detour, Detours, Stall};
-use d7y_proto::local::{GetFile, ReadFile, Reason};
+use d7y_proto::local::{GetFile, ReadFile};
 use d7y_types::ByteRange;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -44,7 +45,8 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::ahead::ReadAhead;
-use self::liveness::{Late, Liveness};
+use self::liveness::Liveness;
+use self::miss::{NotYet, is_denied, missed};
 use self::opens::Reads;
 use self::order::Order;
 use self::rationing::Rationing;
@@ -169,10 +171,6 @@ enum Got {
 #[derive(Debug, thiserror::Error)]
 #[error("d7y-peer does not answer")]
 struct Mute;
-
-#[derive(Debug, thiserror::Error)]
-#[error("the cluster has not downloaded this part yet")]
-struct NotYet;
 
 impl Admitted {
     fn new(source: &Arc<Source>, origin: &Origin, found: &Found, first: Download) -> Result<Arc<Self>> {
@@ -469,18 +467,6 @@ impl Files {
         }
     }
 
-    /// Runs beside a slow read from the origin. The peer cancels a download for which no client waits, and that may have the only
-    /// response that the origin gives.
-    async fn wait_at_peer(&self, ask: ReadFile) -> Option<Got> {
-        loop {
-            sleep(RETRY_EVERY).await;
-            match self.of_peer(ReadFile { waits_far_ahead: true, ..ask.clone() }).await {
-                Err(error) if error.is::<NotYet>() || error.is::<Late>() => {}
-                got => return got.ok(),
-            }
-        }
-    }
-
     fn say(&self, file: &Mounted, last: &Mutex<Option<Instant>>, what: &str) {
         let mut last = last.lock();
         if last.is_none_or(|last| last.elapsed() >= SAY_EVERY) {
@@ -498,23 +484,6 @@ impl Files {
             let _ = std::io::stderr().write_all(format!("{time} {path:?} {what}\n").as_bytes());
         }
     }
-}
-
-/// Classifies the failure of a read from the peer, and gives its message.
-fn missed(error: &anyhow::Error) -> (Stall, String) {
-    match error.downcast_ref() {
-        Some(ClientError::Refused {
-            reason: Reason::Deadline | Reason::Unavailable | Reason::Internal,
-            message,
-        }) => (Stall::Silent, message.clone()),
-        Some(ClientError::Refused { message, .. }) => (Stall::Refused, message.clone()),
-        _ if error.is::<NotYet>() || error.is::<Late>() => (Stall::AtWork, error.to_string()),
-        _ => (Stall::Silent, error.to_string()),
-    }
-}
-
-fn is_denied(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(ClientError::Refused { reason: Reason::Unauthorized, .. }))
 }
 
 fn is_gone(error: &OriginError) -> bool {

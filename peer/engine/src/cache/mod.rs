@@ -16,7 +16,6 @@ use std::time::Duration;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
 use d7y_peer_core::TaskEvent;
-use d7y_peer_core::policy::STOP_SPREADS;
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{DiskState, Hold, InUse, Layer, Page, Removed, Room, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
@@ -151,17 +150,20 @@ impl Cache {
         Ok(removed)
     }
 
-    /// Ends the downloads of a stopped preheat's tasks that nothing else needs. Stored pieces stay as ordinary cache.
+    /// Ends the openings of a stopped preheat's tasks that nothing else needs, as soon as no client waits for them.
+    pub fn stop_openings(&self, tasks: &[TaskId]) {
+        self.unneeded(tasks).into_iter().for_each(|task| self.opener.stop(task));
+    }
+
+    /// The same for tasks that have an index. Stored pieces stay as ordinary cache.
     pub async fn stop_downloads(&self, tasks: &[TaskId]) {
-        let unneeded = || tasks.iter().copied().filter(|task| !self.store.budget().is_needed(*task));
-        unneeded().for_each(|task| self.opener.stop(task));
-        // Until the stop has spread, an index may still arrive, and another peer's last request may resume a download.
-        for pause in [Duration::ZERO, STOP_SPREADS] {
-            tokio::time::sleep(pause).await;
-            for task in unneeded().collect::<Vec<_>>() {
-                self.downloader.fetcher().tell(task, TaskEvent::Stopped).await;
-            }
+        for task in self.unneeded(tasks) {
+            self.downloader.fetcher().tell(task, TaskEvent::Stopped).await;
         }
+    }
+
+    fn unneeded(&self, tasks: &[TaskId]) -> Vec<TaskId> {
+        tasks.iter().copied().filter(|task| !self.store.budget().is_needed(*task)).collect()
     }
 
     pub fn is_pinned_by_preheat(&self, task: TaskId) -> bool {

@@ -55,14 +55,16 @@ impl Reporter {
 
     async fn deserted_after_stop(&self) {
         let mut preheat = self.preheat.subscribe();
+        let is_recent =
+            |it: &PreheatInterest| matches!(it, PreheatInterest::Stopped(at) if at.elapsed() < STOP_SPREADS);
         loop {
-            let interest = *preheat.borrow_and_update();
-            if !matches!(interest, PreheatInterest::Stopped(at) if at.elapsed() < STOP_SPREADS) {
-                let _ = preheat.changed().await;
-            } else if self.is_deserted() {
-                return;
-            } else {
-                tokio::time::sleep(STOP_CHECK_EVERY).await;
+            let _ = preheat.wait_for(is_recent).await.map(drop);
+            let mut every = tokio::time::interval(STOP_CHECK_EVERY);
+            while is_recent(&preheat.borrow()) {
+                if self.is_deserted() {
+                    return;
+                }
+                every.tick().await;
             }
         }
     }

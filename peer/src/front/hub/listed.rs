@@ -7,22 +7,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use d7y_origin::{
-    FileAccess, Hub, HubEntry, HubFile, HubListing, LISTING_TIMEOUT, OriginError, RepositoryName, Resolved,
-    read_bounded,
-};
-use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{AUTHORIZATION, ETAG};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
-use hyper::body::Incoming;
+use d7y_origin::{Hub, HubEntry, HubListing, LISTING_TIMEOUT, RepositoryName, Resolved, read_bounded};
+use d7y_types::Sha256Digest;
+use http::header::ETAG;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use url::Url;
 
-use super::{HubEndpoint, MAX_LISTING_BYTES};
-use crate::front::web::{self, WebAnswer};
-
+/// A page of a listing has 1,000 entries of some hundred bytes.
+pub const MAX_LISTING_BYTES: usize = 8 << 20;
 /// A commit's listing never changes, but the hub's refusal of it may end.
 const DIRECTORY_STANDS: Duration = Duration::from_secs(60);
 /// Each takes about as much memory as its JSON.
@@ -36,87 +30,13 @@ type LookupKey = (RepositoryName, Option<blake3::Hash>);
 
 /// A file as a listing describes it.
 #[derive(Clone, Copy)]
-pub struct Listed {
+pub struct ListedFile {
     pub bytes: u64,
     pub digest: Option<Sha256Digest>,
 }
 
 /// The recent listings.
 pub struct Directories(Mutex<LruCache<LookupKey, (Instant, Lookup)>>);
-
-impl HubEndpoint {
-    /// Adds what the hub's response lacks. `known` comes from a snapshot. The inner error is the refusal if the listing fails.
-    pub(super) async fn complete(
-        &self,
-        mut resolved: Resolved,
-        request: &Request<Incoming>,
-        url: &Url,
-        known: Option<Listed>,
-    ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
-        let token = request.headers().get(AUTHORIZATION);
-        let name = name_to_list(&resolved, request.uri().path());
-        let listed = match (known, name) {
-            (None, Some(name)) => match Box::pin(self.directories.find(&self.hub, &name, token)).await {
-                Ok(listed) => listed,
-                Err(error) => {
-                    let problem =
-                        format!("failed to look up the file's sha256 in the hub's listing: {error:#}");
-                    return Ok(Err(self.gateway.refuse(StatusCode::BAD_GATEWAY, &problem)));
-                }
-            },
-            _ => known,
-        };
-        let Some(listed) = listed.filter(|it| it.bytes > 0) else { return Ok(Ok(resolved)) };
-        let is_redirect = matches!(&resolved, Resolved::Other(answer) if answer.status().is_redirection());
-        if is_redirect && listed.digest.is_some() {
-            // The listing may confirm the redirect's tag, and its signed URL is then used.
-            resolved = self.resolve(&Method::HEAD, url, token, listed.digest).await?;
-        }
-        let commit = resolved.commit_to_list();
-        Ok(Ok(match resolved {
-            Resolved::File(mut found) => {
-                if found.file.digest.is_none() {
-                    (found.file.digest, found.file.version.bytes) = (listed.digest, Some(listed.bytes));
-                }
-                Resolved::File(found)
-            }
-            Resolved::Other(answer) => {
-                match commit.and_then(|it| self.at_commit(url, token, (&it, answer.headers()), listed)) {
-                    Some(found) => Resolved::File(Box::new(found)),
-                    None => Resolved::Other(answer),
-                }
-            }
-        }))
-    }
-
-    /// The file under its URL at the commit, which fixes its content without a validator.
-    fn at_commit(
-        &self,
-        url: &Url,
-        token: Option<&HeaderValue>,
-        (commit, said): (&str, &HeaderMap),
-        listed: Listed,
-    ) -> Option<HubFile> {
-        let entity_tag = match listed.digest {
-            Some(digest) => web::value(format!("\"{}\"", digest.to_hex())),
-            None => tag_of(said)?.clone(),
-        };
-        let token = token.map(HeaderValue::to_str).transpose().ok()?;
-        let access = FileAccess::with_headers(token.map(|token| ("Authorization", token))).ok()?.restricted();
-        let file = FileRef {
-            digest: listed.digest,
-            tag: self.hub.endpoint().to_owned(),
-            title: self.hub.title(url).unwrap_or_default(),
-            ..FileRef::new(String::new(), FileVersion { bytes: Some(listed.bytes), ..FileVersion::default() })
-        };
-        let mut found = HubFile { file, access, commit: commit.parse().ok()?, entity_tag, xet_hash: None };
-        found.file.url = found.pin(url.as_str().split('?').next()?)?;
-        if token.is_some() {
-            self.gateway.services.engine.access.keep_private(&mut found.file, &found.access);
-        }
-        Some(found)
-    }
-}
 
 impl Default for Directories {
     fn default() -> Self {
@@ -126,12 +46,12 @@ impl Default for Directories {
 
 impl Directories {
     /// `None` if the hub does not list the file for this caller.
-    async fn find(
+    pub async fn find(
         &self,
         hub: &Hub,
         file: &RepositoryName,
         token: Option<&HeaderValue>,
-    ) -> anyhow::Result<Option<Listed>> {
+    ) -> anyhow::Result<Option<ListedFile>> {
         let path = file.path.rsplit_once('/').unwrap_or_default().0.to_owned();
         let directory = RepositoryName { path, ..file.clone() };
         let lookup = self.lookup((directory.clone(), token.map(|token| blake3::hash(token.as_bytes()))));
@@ -145,7 +65,7 @@ impl Directories {
             anyhow::Ok(entries)
         };
         let entry = lookup.get_or_try_init(list).await?.iter().find(|entry| entry.path == file.path);
-        Ok(entry.and_then(|entry| Some(Listed { bytes: entry.size?, digest: entry.digest() })))
+        Ok(entry.and_then(|entry| Some(ListedFile { bytes: entry.size?, digest: entry.digest() })))
     }
 
     fn lookup(&self, key: LookupKey) -> Lookup {
@@ -178,7 +98,7 @@ pub async fn pages(hub: &Hub, listing: &mut HubListing<'_>) -> anyhow::Result<Ve
 }
 
 /// The requested file at its commit, if only a listing can show its length and whether it has a sha256.
-fn name_to_list(resolved: &Resolved, path: &str) -> Option<RepositoryName> {
+pub fn name_to_list(resolved: &Resolved, path: &str) -> Option<RepositoryName> {
     if let Resolved::Other(answer) = resolved
         && tag_of(answer.headers()).is_some_and(|tag| tag.to_str().is_ok_and(|tag| tag.contains(EMPTY_BLOB)))
     {
@@ -193,6 +113,6 @@ fn name_to_list(resolved: &Resolved, path: &str) -> Option<RepositoryName> {
     Some(RepositoryName { revision, repository: String::new(), ..name })
 }
 
-fn tag_of(said: &HeaderMap) -> Option<&HeaderValue> {
+pub fn tag_of(said: &HeaderMap) -> Option<&HeaderValue> {
     said.get("x-linked-etag").or_else(|| said.get(ETAG))
 }

@@ -11,7 +11,8 @@ use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
 use d7y_proto::local::{GetFile, Priority, Reason};
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIMEOUT, Copy, Files, Late, Mute, Ranges, State, node_of};
+use super::liveness::Late;
+use super::{ANSWER_TIMEOUT, Copy, Files, Mute, Ranges, State, node_of};
 use crate::failure::Shared;
 
 /// A whole file's descriptor is held this long after its last open. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.

@@ -11,7 +11,8 @@ use d7y_proto::local::{ReadFile, Reason};
 use d7y_types::ByteRange;
 use tokio::time::sleep;
 
-use super::{Files, Late, Mounted, NotYet, RETRY_EVERY};
+use super::liveness::Late;
+use super::{Files, Mounted, NotYet, RETRY_EVERY};
 
 impl Files {
     /// Fails if the file does not match its digest. If the peer cannot tell, the read is answered unverified, as curl would.
