@@ -37,7 +37,11 @@ async function judge(name) {
     faults.push(`${name} is wider than the screen`);
   if (!D7Y_SCREENSHOTS) return;
   await page.evaluate(() => scrollTo(0, 0));
-  await page.screenshot({ path: `${D7Y_SCREENSHOTS}/${name}.png`, fullPage: true, caret: "initial" });
+  // The navigation is as high as the window, so the window gets the height of the page.
+  const viewport = page.viewportSize();
+  await page.setViewportSize({ ...viewport, height: await page.evaluate(() => document.documentElement.scrollHeight) });
+  await page.screenshot({ path: `${D7Y_SCREENSHOTS}/${name}.png`, caret: "initial" });
+  await page.setViewportSize(viewport);
 }
 
 async function checkRowButtons(name) {

@@ -208,7 +208,7 @@ function Tasks({ tasks, count, other }: { tasks: Task[]; count: number; other: n
         {...useCut(tasks)}
         columns={[
           [t("Task"), (row) => <To href={`/images?${query({ name: row.id })}`}>{short(row.id)}</To>],
-          [t("Origin"), (row) => <div className="wrap">{row.is_layer ? row.name : t("file from {0}", row.name)}</div>],
+          [t("Origin"), (row) => <div className="wrap narrow">{row.is_layer ? row.name : t("file from {0}", row.name)}</div>],
           [t("Size"), (row) => bytes(row.bytes), "minor"],
           [t("In the cache"), (row) => (row.kept_bytes === null ? t("Unknown") : bytes(row.kept_bytes))],
           [
