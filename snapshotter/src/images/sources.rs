@@ -7,7 +7,10 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::time::{Duration, Instant};
 
-use containerd_client::services::v1::{DeleteImageRequest, ListImagesRequest, images_client::ImagesClient};
+use containerd_client::services::v1::leases_client::LeasesClient;
+use containerd_client::services::v1::{
+    CreateRequest, DeleteImageRequest, DeleteRequest, ListImagesRequest, images_client::ImagesClient,
+};
 use d7y_peer_client::ClientError;
 use d7y_proto::local::{FetchImage, Reason};
 use d7y_types::{LayerRef, Sha256Digest, registry_host};
@@ -117,6 +120,7 @@ impl Images {
         for namespace in &differ.namespaces().await? {
             let names = client.list(in_namespace(namespace, ListImagesRequest::default())?).await?;
             let claimants = resolver.claims(namespace, &[lost.chain_id]).await?.remove(0).images;
+            let mut has_removed = false;
             for named in names.into_inner().images {
                 let (name, target) = (named.name, named.target.unwrap_or_default());
                 if let Some(image) = resolver.lazy_image_at(namespace, &target.digest, &claimants).await
@@ -127,7 +131,12 @@ impl Images {
                     let delete = DeleteImageRequest { name, sync: false, target: Some(target) };
                     let failure = client.delete(in_namespace(namespace, delete)?).await.err();
                     failure.filter(|status| status.code() != tonic::Code::NotFound).map_or(Ok(()), Err)?;
+                    has_removed = true;
                 }
+            }
+            if has_removed {
+                // Not awaited, because the collection waits for the failed start that may have led here.
+                tokio::spawn(collect_garbage(containerd(socket.clone()), namespace.clone()));
             }
         }
         Ok(())
@@ -158,4 +167,15 @@ fn layer_at(source: &Source, layer: &LayerRef) -> LayerRef {
         registry: if is_same { &layer.registry } else { &source.registry }.clone(),
         ..source.of(layer)
     }
+}
+
+/// Makes containerd remove unused snapshots now. It would otherwise do that during the next pull, which fails if it has just found one of them.
+async fn collect_garbage(containerd: tonic::transport::Channel, namespace: String) -> anyhow::Result<()> {
+    let (mut leases, id) = (LeasesClient::new(containerd), "d7y-collect".to_owned());
+    // An earlier attempt may have left the lease behind.
+    let _ = leases
+        .create(in_namespace(&namespace, CreateRequest { id: id.clone(), ..Default::default() })?)
+        .await;
+    leases.delete(in_namespace(&namespace, DeleteRequest { id, sync: true })?).await?;
+    Ok(())
 }
