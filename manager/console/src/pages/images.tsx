@@ -16,7 +16,7 @@ import { TENURE } from "../parts/tenure";
 import { Strip } from "../parts/traffic";
 import type { Holders, Image, Job, Layer } from "../types";
 
-/** Only a click asks a registry: a link that somebody else has made does not. The tab remembers the click across a reload. */
+/** Only a click queries a registry, so that a shared link cannot. The tab remembers the click across a reload. */
 export function ImagesPage() {
   const [[name], [platform], [job], [tasks], [title], [, navigate]] = [
     useParam("name"),
