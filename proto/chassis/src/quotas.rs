@@ -1,6 +1,9 @@
 //! The part of something scarce that one host may have: connections, openings, turns or bytes.
+//!
+//! [`Semaphores`] has one semaphore for each key that is in use. [`Quotas`] uses it with the addresses and names of hosts as keys.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
@@ -12,7 +15,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 pub struct Quotas {
     each: usize,
     all: Option<usize>,
-    accounts: Arc<Accounts>,
+    semaphores: Semaphores<PartyKey>,
 }
 
 /// A host that limits are held against.
@@ -23,21 +26,25 @@ pub struct Party {
     pub name: Option<Arc<str>>,
 }
 
-/// The accounts of one party: that of its address, of its name, and of all.
+/// Semaphores by key. Each exists only while a [`Share`] or a [`Quota`] refers to it. Clones use the same semaphores.
 #[derive(Debug, Clone)]
-pub struct Share(Arc<[Arc<Account>]>);
+pub struct Semaphores<K: Hash + Eq>(Arc<Accounts<K>>);
+
+/// Semaphores that are acquired together. For a party, they are those of its address, of its name, and of all.
+#[derive(Debug, Clone)]
+pub struct Share<K: Hash + Eq = PartyKey>(Arc<[Arc<Account<K>>]>);
 
 /// Given back when it is dropped.
 #[derive(Debug)]
-pub struct Quota {
-    of: Share,
+pub struct Quota<K: Hash + Eq = PartyKey> {
+    of: Share<K>,
     amount: usize,
 }
 
-type Accounts = Mutex<HashMap<Key, Weak<Account>>>;
+type Accounts<K> = Mutex<HashMap<K, Weak<Account<K>>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Key {
+pub enum PartyKey {
     Address(IpAddr),
     Name(Arc<str>),
     All,
@@ -45,17 +52,17 @@ enum Key {
 
 /// Lasts as long as a [`Share`] has it.
 #[derive(Debug)]
-struct Account {
-    key: Key,
+struct Account<K: Hash + Eq> {
+    key: K,
     most: usize,
     free: Semaphore,
-    among: Weak<Accounts>,
+    among: Weak<Accounts<K>>,
 }
 
 impl Quotas {
     /// So much for each party, and no limit for all.
     pub fn new(each: usize) -> Self {
-        Self { each, all: None, accounts: Arc::default() }
+        Self { each, all: None, semaphores: Semaphores::default() }
     }
 
     /// So much for all together. A party that [takes](Self::take) has its share only of what the others leave: so it takes dozens,
@@ -67,25 +74,39 @@ impl Quotas {
 
     /// None when the party would have more than it may.
     pub fn take(&self, party: &Party, amount: usize) -> Option<Quota> {
-        let mut quota = Quota { of: self.share(party), amount: 0 };
-        (quota.of.is_below_its_part() && quota.grow_to(amount)).then_some(quota)
+        let share = self.share(party);
+        share.is_below_its_part().then(|| share.try_take(amount))?
     }
 
     pub fn share(&self, party: &Party) -> Share {
         let address = party.address.to_canonical();
-        let own = [Some(Key::Address(address)), party.name.clone().map(Key::Name)];
+        let own = [Some(PartyKey::Address(address)), party.name.clone().map(PartyKey::Name)];
         let own = own.into_iter().flatten().map(|key| (key, self.each));
-        Share(
-            own.chain(self.all.map(|all| (Key::All, all)))
-                .map(|(key, most)| self.account(key, most))
-                .collect(),
-        )
+        self.semaphores.share(own.chain(self.all.map(|all| (PartyKey::All, all))))
+    }
+}
+
+impl<K: Hash + Eq> Default for Semaphores<K> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<K: Hash + Eq + Clone> Semaphores<K> {
+    /// Each limit is a key and its number of permits. All callers must give their keys in the same order, or they can deadlock.
+    pub fn share(&self, limits: impl IntoIterator<Item = (K, usize)>) -> Share<K> {
+        Share(limits.into_iter().map(|(key, most)| self.account(key, most)).collect())
     }
 
-    fn account(&self, key: Key, most: usize) -> Arc<Account> {
-        let mut accounts = self.accounts.lock();
+    /// Whether no key is in use.
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    fn account(&self, key: K, most: usize) -> Arc<Account<K>> {
+        let mut accounts = self.0.lock();
         accounts.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let (free, among) = (Semaphore::new(most), Arc::downgrade(&self.accounts));
+            let (free, among) = (Semaphore::new(most), Arc::downgrade(&self.0));
             let account = Arc::new(Account { key: key.clone(), most, free, among });
             accounts.insert(key, Arc::downgrade(&account));
             account
@@ -99,9 +120,9 @@ impl From<IpAddr> for Party {
     }
 }
 
-impl Share {
+impl<K: Hash + Eq + Clone> Share<K> {
     /// In the order of asking; for no more than all that the party may have. May be cancelled.
-    pub async fn wait_for(&self, amount: usize) -> Quota {
+    pub async fn wait_for(&self, amount: usize) -> Quota<K> {
         let most = self.0.iter().map(|account| account.most).fold(amount, usize::min);
         let amount = u32::try_from(most).unwrap_or(u32::MAX);
         // All wait for their accounts in the same order, and so nobody for each other.
@@ -114,13 +135,15 @@ impl Share {
     }
 
     /// `None` if the amount is not free now.
-    pub fn try_take(&self, amount: usize) -> Option<Quota> {
+    pub fn try_take(&self, amount: usize) -> Option<Quota<K>> {
         let mut quota = Quota { of: self.clone(), amount: 0 };
         quota.grow_to(amount).then_some(quota)
     }
+}
 
+impl Share {
     fn is_below_its_part(&self) -> bool {
-        let Some((all, own)) = self.0.split_last().filter(|(last, _)| last.key == Key::All) else {
+        let Some((all, own)) = self.0.split_last().filter(|(last, _)| last.key == PartyKey::All) else {
             return true;
         };
         own.iter().all(|own| {
@@ -131,7 +154,7 @@ impl Share {
     }
 }
 
-impl Quota {
+impl<K: Hash + Eq> Quota<K> {
     /// False, and as it was, when its party would have more than it may. It never shrinks.
     pub fn grow_to(&mut self, amount: usize) -> bool {
         if amount <= self.amount {
@@ -146,13 +169,13 @@ impl Quota {
     }
 }
 
-impl Drop for Quota {
+impl<K: Hash + Eq> Drop for Quota<K> {
     fn drop(&mut self) {
         self.of.0.iter().for_each(|account| account.free.add_permits(self.amount));
     }
 }
 
-impl Drop for Account {
+impl<K: Hash + Eq> Drop for Account<K> {
     fn drop(&mut self) {
         let Some(accounts) = self.among.upgrade() else { return };
         let mut accounts = accounts.lock();
@@ -193,7 +216,7 @@ mod tests {
             assert_eq!(quotas.take(&party(second), 1).is_none(), are_one, "{first}, {second}");
             drop(held);
             assert!(quotas.take(&party(second), 1).is_some(), "{second}");
-            assert!(quotas.accounts.lock().is_empty(), "who has nothing takes no memory");
+            assert!(quotas.semaphores.is_empty(), "who has nothing takes no memory");
         }
     }
 
