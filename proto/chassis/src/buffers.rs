@@ -5,9 +5,9 @@
 //! dropped, and [`release_unused`] empties the pool after a transfer.
 
 use std::ops::{Deref, DerefMut, RangeInclusive};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Smaller buffers come from the allocator's free lists without page faults.
 const POOLED_FROM_BYTES: usize = 48 << 10;
@@ -28,7 +28,7 @@ pub struct Buffer {
 
 /// Frees the pool's buffers if none was requested since the last call. Returns true if there were any, which is once after each transfer.
 pub fn release_unused() -> bool {
-    let unused = pool().take_if_idle();
+    let unused = POOL.lock().take_if_idle();
     !unused.is_empty()
 }
 
@@ -47,7 +47,7 @@ impl Buffer {
         if !(POOLED_FROM_BYTES..=MAX_POOLED_BYTES).contains(&len) {
             return Self { memory: vec![0; len], len };
         }
-        let reused = pool().take(len..=most);
+        let reused = POOL.lock().take(len..=most);
         Self { memory: reused.unwrap_or_else(|| vec![0; len.next_multiple_of(STEP_BYTES)]), len }
     }
 
@@ -64,7 +64,7 @@ impl Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         if (POOLED_FROM_BYTES..=MAX_POOLED_BYTES).contains(&self.memory.len()) {
-            pool().put(&mut self.memory);
+            POOL.lock().put(&mut self.memory);
         }
     }
 }
@@ -131,10 +131,6 @@ impl Pool {
         self.free_bytes = 0;
         std::mem::take(&mut self.free)
     }
-}
-
-fn pool() -> MutexGuard<'static, Pool> {
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

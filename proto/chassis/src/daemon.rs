@@ -1,6 +1,5 @@
 //! The whole life of a process, so that a daemon's `main.rs` only says who it is.
 
-use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -9,10 +8,8 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::config::{self, Assignment, ConfigError, DaemonArgs, Loaded, Validate};
+use crate::config::{self, Assignment, ConfigError, DaemonArgs, Loadable, Loaded};
 use crate::listen::BindError;
 use crate::notify::Notifier;
 use crate::obstacle::Obstacle;
@@ -78,7 +75,7 @@ pub struct Action {
 }
 
 /// A daemon's configuration: its own keys beside the two sections that all daemons have.
-pub trait DaemonConfig: Serialize + DeserializeOwned + Default + Validate + Send + Sync + 'static {
+pub trait DaemonConfig: Loadable + Send + Sync + 'static {
     fn log(&self) -> &LogConfig;
     fn shutdown(&self) -> &ShutdownConfig;
 
@@ -133,7 +130,7 @@ impl Daemon {
         F: FnOnce(C, Tasks, Reloads<C>) -> Fut,
         Fut: Future<Output = anyhow::Result<()>>,
     {
-        let args = self.parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+        let args = self.args(&self.command().get_matches()).unwrap_or_else(|error| error.exit());
         if args.check_config {
             return self.check::<C>(args);
         }
@@ -142,7 +139,9 @@ impl Daemon {
             Err(error) => return self.refuse(&error.into()),
         };
         if args.print_config {
-            return self.print(&loaded);
+            return loaded
+                .to_yaml()
+                .map_or_else(|error| self.refuse(&error.into()), |yaml| self.write(&yaml));
         }
         give_memory_back();
         dump_no_core();
@@ -172,19 +171,13 @@ impl Daemon {
         F: FnOnce(C) -> Fut,
         Fut: Future<Output = anyhow::Result<()>>,
     {
-        let matches = self.command().try_get_matches_from(std::env::args_os()).ok()?;
-        if !matches.get_flag(action.flag) {
-            return None;
-        }
-        let args = self.parse(std::env::args_os()).ok()?;
+        let matches = self.command().try_get_matches().ok().filter(|it| it.get_flag(action.flag))?;
+        let args = self.args(&matches).ok()?;
         let done = config::load_own(self.name, &args).map_err(anyhow::Error::from).and_then(|loaded| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(work(loaded.config))
         });
-        Some(match done {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => self.refuse(&error),
-        })
+        Some(done.map_or_else(|error| self.refuse(&error), |()| ExitCode::SUCCESS))
     }
 
     fn command(self) -> Command {
@@ -196,13 +189,8 @@ impl Daemon {
     }
 
     /// The arguments that all daemons share and this one's shorthands.
-    pub fn parse<I, A>(self, arguments: I) -> Result<DaemonArgs, clap::Error>
-    where
-        I: IntoIterator<Item = A>,
-        A: Into<OsString> + Clone,
-    {
-        let matches: ArgMatches = self.command().try_get_matches_from(arguments)?;
-        let mut args = DaemonArgs::from_arg_matches(&matches)?;
+    fn args(self, matches: &ArgMatches) -> Result<DaemonArgs, clap::Error> {
+        let mut args = DaemonArgs::from_arg_matches(matches)?;
         let given = self.shorthands.iter().filter(|shorthand| matches.get_flag(shorthand.flag));
         let set = given.map(|short| Assignment { key: short.key.to_owned(), value: short.value.to_owned() });
         args.assignments.splice(0..0, set);
@@ -256,13 +244,6 @@ impl Daemon {
         };
         let codes: Vec<_> = errors.iter().map(|error| self.refuse(error)).collect();
         codes.first().copied().unwrap_or_else(|| self.write("ok\n"))
-    }
-
-    fn print<C: Serialize>(self, loaded: &Loaded<C>) -> ExitCode {
-        match loaded.to_yaml() {
-            Ok(yaml) => self.write(&yaml),
-            Err(error) => self.refuse(&error.into()),
-        }
     }
 
     /// A reader that closes the pipe early, as `head` does, is not a failure.

@@ -34,8 +34,7 @@ use crate::daemon::DaemonName;
 use crate::descriptors::{self, Spare};
 use crate::listen::ACCEPT_RETRY;
 use crate::quotas::Quotas;
-use crate::shutdown::Shutdown;
-use crate::tasks::{OnEnd, Tasks};
+use crate::tasks::Tasks;
 use crate::telemetry;
 
 /// Connections served at once per listener: a few scrapers and probes; the rest wait in the backlog.
@@ -162,12 +161,13 @@ impl Registry {
     }
 }
 
-/// A gauge of 0 or 1 that is looked up at each scrape.
-pub struct Flag<F>(pub F);
+/// A gauge that is looked up at each scrape. A `bool` is 0 or 1.
+pub struct Sampled<F>(pub F);
 
-impl<F: Fn() -> bool> EncodeMetric for Flag<F> {
+impl<T: Into<i64>, F: Fn() -> T> EncodeMetric for Sampled<F> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
-        encoder.encode_gauge(&i64::from(self.0()))
+        let value: i64 = self.0().into();
+        encoder.encode_gauge(&value)
     }
 
     fn metric_type(&self) -> MetricType {
@@ -175,23 +175,9 @@ impl<F: Fn() -> bool> EncodeMetric for Flag<F> {
     }
 }
 
-impl<F> Debug for Flag<F> {
+impl<F> Debug for Sampled<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Flag")
-    }
-}
-
-/// A gauge of the seconds since this instant. Alerts need it for the events between a daemon's start and its first scrape.
-#[derive(Debug)]
-struct Uptime(Instant);
-
-impl EncodeMetric for Uptime {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
-        encoder.encode_gauge(&i64::try_from(self.0.elapsed().as_secs()).unwrap_or(i64::MAX))
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Gauge
+        f.write_str("Sampled")
     }
 }
 
@@ -227,7 +213,10 @@ pub fn registry(name: DaemonName, version: &'static str) -> Registry {
         let values = vec!["1.2.3".to_owned()];
         build.labels.push(DescribedLabel { name: "version".to_owned(), values, are_all: false });
     }
-    registry.register("uptime_seconds", "Time since the program started", Uptime(Instant::now()));
+    // Alerts need it for the events between a daemon's start and its first scrape.
+    let start = Instant::now();
+    let uptime = Sampled(move || i64::try_from(start.elapsed().as_secs()).unwrap_or(i64::MAX));
+    registry.register("uptime_seconds", "Time since the program started", uptime);
     registry
 }
 
@@ -252,7 +241,6 @@ struct Server {
     registry: Arc<Registry>,
     health: Health,
     views: Views,
-    shutdown: Shutdown,
     tasks: Tasks,
 }
 
@@ -270,15 +258,9 @@ pub fn serve_views(
     views: Views,
 ) {
     let views = views.with("/events", || telemetry::recent().all());
-    let (shutdown, tasks) = (tasks.shutdown().clone(), tasks.clone());
-    let server = Arc::new(Server { registry, health, views, shutdown, tasks: tasks.clone() });
+    let server = Arc::new(Server { registry, health, views, tasks: tasks.clone() });
     for listener in listeners {
-        let server = server.clone();
-        let stopping = tasks.shutdown().stopping();
-        tasks.spawn("metrics listener", OnEnd::Fatal, async move {
-            stopping.run_until_cancelled(server.accept(listener)).await;
-            Ok::<_, Infallible>(())
-        });
+        tasks.supervise("metrics listener", server.clone().accept(listener));
     }
 }
 
@@ -314,13 +296,11 @@ impl Server {
                 }
             };
             let Some(place) = places.take(&remote.ip().into(), 1) else { continue };
-            let (server, stopping, closed) = (self.clone(), self.shutdown.stopping(), closed.clone());
-            self.tasks.spawn("metrics connection", OnEnd::Expected, async move {
-                let serving = tokio::time::timeout(CONNECTION_TIMEOUT, server.connection(stream, remote));
-                stopping.run_until_cancelled(serving).await;
+            let (server, closed) = (self.clone(), closed.clone());
+            self.tasks.background("metrics connection", async move {
+                let _ = tokio::time::timeout(CONNECTION_TIMEOUT, server.connection(stream, remote)).await;
                 drop((place, slot));
                 closed.notify_one();
-                Ok::<_, Infallible>(())
             });
         }
     }
@@ -369,16 +349,14 @@ impl Server {
     }
 
     fn metrics(&self) -> Response<Full<Bytes>> {
-        let Ok(body) = self.registry.text() else {
-            return text(StatusCode::INTERNAL_SERVER_ERROR, "a metric could not be encoded\n");
-        };
-        let mut response = text(StatusCode::OK, body);
-        response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(OPENMETRICS));
-        response
+        match self.registry.text() {
+            Ok(body) => typed(OPENMETRICS, body),
+            Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "a metric could not be encoded\n"),
+        }
     }
 
     fn healthy(&self) -> Response<Full<Bytes>> {
-        let state = match self.shutdown.has_begun() {
+        let state = match self.tasks.shutdown().has_begun() {
             true => Err("draining".to_owned()),
             false => self.health.check_process(),
         };
@@ -407,15 +385,15 @@ fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
     response
 }
 
+fn typed(content_type: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = text(StatusCode::OK, body);
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
+    response
+}
+
 async fn document(view: View) -> Response<Full<Bytes>> {
     match tokio::task::spawn_blocking(move || view()).await {
-        Ok(Ok(body)) => {
-            let mut response = text(StatusCode::OK, body);
-            response
-                .headers_mut()
-                .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
-            response
-        }
+        Ok(Ok(body)) => typed("application/json", body),
         _ => text(StatusCode::INTERNAL_SERVER_ERROR, "failed to generate the document\n"),
     }
 }

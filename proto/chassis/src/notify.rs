@@ -61,11 +61,6 @@ impl Notifier {
         self.send(&format!("RELOADING=1\nMONOTONIC_USEC={microseconds}"), None);
     }
 
-    /// One line for `systemctl status`.
-    pub fn status(&self, text: &str) {
-        self.send(&format!("STATUS={}", text.replace('\n', " ")), None);
-    }
-
     /// Keeps a duplicate of the descriptor with systemd, which passes it to the service's next start under this
     /// name. Needs `FileDescriptorStoreMax=` in the unit. An earlier one of the name must be removed first.
     pub fn store_descriptor(&self, name: &str, descriptor: BorrowedFd<'_>) {

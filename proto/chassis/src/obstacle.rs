@@ -113,10 +113,7 @@ pub struct DirectoryLock(fs::File);
 pub fn lock(directory: &Path, key: &'static str) -> Result<DirectoryLock, Obstacle> {
     let path = directory.to_owned();
     let file = fs::File::options().create(true).truncate(false).write(true).open(directory.join("lock"));
-    let file = match file {
-        Ok(file) => file,
-        Err(source) => return Err(Obstacle::Directory { path, key, source }),
-    };
+    let file = file.map_err(|source| Obstacle::Directory { path: path.clone(), key, source })?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(DirectoryLock(file)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(Obstacle::Twice { path, key }),

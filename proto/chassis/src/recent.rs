@@ -52,11 +52,13 @@ impl<S: Subscriber> Layer<S> for Recent {
         }
         let mut text = Text::default();
         event.record(&mut text);
+        let mut message = text.message + &text.fields;
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.keep(RecentEvent {
             unix_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
             level: level.to_string(),
-            message: text.cut(),
+            message,
         });
     }
 }
@@ -74,15 +76,6 @@ impl Visit for Text {
             "message" => write!(self.message, "{value:?}"),
             name => write!(self.fields, " {name}={value:?}"),
         };
-    }
-}
-
-impl Text {
-    fn cut(self) -> String {
-        let mut text = self.message + &self.fields;
-        let end = (0..=MAX_MESSAGE_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
-        text.truncate(end.unwrap_or_default());
-        text
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::config::{self, Changes, DaemonArgs, Managed};
+use crate::config::{self, DaemonArgs, Managed};
 use crate::daemon::{DaemonConfig, DaemonName};
 use crate::notify::Notifier;
 use crate::telemetry::LogLevel;
@@ -91,20 +91,18 @@ impl<C: DaemonConfig> Reloader<C> {
             }
         };
         let new = config::flat(&read);
-        let changes = Changes::between(&self.held, &new, &C::reloadable());
+        let changed = config::changed_keys(&self.held, &new).into_iter();
+        let (taken, waiting): (Vec<_>, Vec<_>) =
+            changed.partition(|key| C::reloadable().contains(&key.as_str()));
         if let Err(error) = self.level.set(&read.log().level) {
             tracing::error!("failed to change the log level: {error}");
         }
-        for key in &changes.taken {
-            match new.get(key) {
-                Some(value) => drop(self.held.insert(key.clone(), value.clone())),
-                None => drop(self.held.remove(key)),
-            }
-        }
+        self.held.retain(|key, _| !taken.contains(key));
+        self.held.extend(new.into_iter().filter(|(key, _)| taken.contains(key)));
         self.sender.send_replace(Arc::new(read));
-        tracing::info!(taken = ?changes.taken, "the configuration was read again");
-        if !changes.waiting.is_empty() {
-            tracing::warn!(keys = ?changes.waiting, "these configuration keys have changed and take effect at the next start");
+        tracing::info!(taken = ?taken, "the configuration was read again");
+        if !waiting.is_empty() {
+            tracing::warn!(keys = ?waiting, "these configuration keys have changed and take effect at the next start");
         }
     }
 }

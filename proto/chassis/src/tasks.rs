@@ -1,6 +1,5 @@
 //! Named, supervised, awaited tasks: nothing in a daemon is spawned in any other way.
 
-use std::any::Any;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,12 +60,6 @@ struct State {
     running: Mutex<BTreeMap<u64, Name>>,
     failure: Mutex<Option<TaskFailure>>,
     flushes: Mutex<Vec<(Name, Work)>>,
-}
-
-enum End {
-    Returned(anyhow::Result<()>),
-    Panicked,
-    Aborted,
 }
 
 tokio::task_local! {
@@ -134,14 +127,13 @@ impl Tasks {
         let work = NAME.scope(name.clone(), work);
         self.0.tracker.spawn(async move {
             let end = tokio::select! {
-                result = AssertUnwindSafe(work).catch_unwind() => match result {
-                    Ok(result) => End::Returned(result),
-                    Err(_) => End::Panicked,
-                },
-                () = state.abort.cancelled() => End::Aborted,
+                end = AssertUnwindSafe(work).catch_unwind() => Some(end),
+                () = state.abort.cancelled() => None,
             };
             state.running.lock().remove(&id);
-            state.ended(name, on_end, end);
+            if let Some(end) = end {
+                state.ended(name, on_end, end);
+            }
         });
     }
 
@@ -179,18 +171,15 @@ impl Tasks {
 }
 
 impl State {
-    fn ended(&self, name: Name, on_end: OnEnd, end: End) {
+    /// The outer error of `end` is a panic, which the panic hook has logged.
+    fn ended(&self, name: Name, on_end: OnEnd, end: std::thread::Result<anyhow::Result<()>>) {
         let orderly = on_end == OnEnd::Expected || self.shutdown.has_begun();
         let failure = match end {
-            End::Aborted => return,
-            End::Returned(Ok(())) if orderly => return,
-            End::Returned(Err(error)) if orderly => {
-                return tracing::warn!("task {name} failed: {error:#}");
-            }
-            End::Panicked if orderly => return,
-            End::Returned(Ok(())) => TaskFailure::Ended { name: name.clone() },
-            End::Returned(Err(source)) => TaskFailure::Failed { name: name.clone(), source },
-            End::Panicked => TaskFailure::Panicked { name: name.clone() },
+            Ok(Err(error)) if orderly => return tracing::warn!("task {name} failed: {error:#}"),
+            _ if orderly => return,
+            Ok(Ok(())) => TaskFailure::Ended { name: name.clone() },
+            Ok(Err(source)) => TaskFailure::Failed { name: name.clone(), source },
+            Err(_) => TaskFailure::Panicked { name: name.clone() },
         };
         self.failure.lock().get_or_insert(failure);
         self.shutdown.begin(format!("task {name} ended"));
@@ -206,12 +195,4 @@ impl fmt::Debug for Tasks {
 /// The name of the task that is being polled, for the panic log.
 pub(crate) fn current_name() -> Option<String> {
     NAME.try_with(ToString::to_string).ok()
-}
-
-pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
-    payload
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message")
 }

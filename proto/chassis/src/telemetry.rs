@@ -109,7 +109,7 @@ fn parse(level: &str) -> Result<EnvFilter, TelemetryError> {
 
 fn log_panic(panic: &std::panic::PanicHookInfo<'_>) {
     let place = panic.location().map(ToString::to_string).unwrap_or_default();
-    let message = tasks::panic_message(panic.payload());
+    let message = panic.payload_as_str().unwrap_or("no message");
     tracing::error!(task = tasks::current_name().as_deref(), place, "panic: {message}");
 }
 

@@ -2,7 +2,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::overlay::{Given, Override, Source};
+use super::overlay::{Override, Source};
 
 /// The command line that all daemons share.
 #[derive(Debug, Clone, Default, Args)]
@@ -33,20 +33,12 @@ pub struct Assignment {
 
 impl DaemonArgs {
     pub(super) fn overrides(&self) -> Vec<Override<'static>> {
-        let set = |key: &str, value: &str, flag: String| Override {
-            path: key.split('.').map(str::to_owned).collect(),
-            given: Given::Text(value.to_owned()),
-            source: Source::Flag(flag),
+        let set = |Assignment { key, value }: &Assignment| {
+            Override::text(key, value, Source::Flag(format!("--set {key}")))
         };
-        let mut overrides: Vec<_> = self
-            .assignments
-            .iter()
-            .map(|given| set(&given.key, &given.value, format!("--set {}", given.key)))
-            .collect();
-        if let Some(level) = &self.log_level {
-            overrides.push(set("log.level", level, "--log-level".to_owned()));
-        }
-        overrides
+        let level =
+            |level: &String| Override::text("log.level", level, Source::Flag("--log-level".to_owned()));
+        self.assignments.iter().map(set).chain(self.log_level.as_ref().map(level)).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-use std::fmt::{self, Write};
+use std::fmt;
 
 /// One thing that is wrong with a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,8 +33,5 @@ pub trait Validate {
 }
 
 pub(super) fn list(faults: &[Fault]) -> String {
-    faults.iter().fold(String::new(), |mut text, fault| {
-        let _ = write!(text, "\n  {fault}");
-        text
-    })
+    faults.iter().map(|fault| format!("\n  {fault}")).collect()
 }

@@ -9,7 +9,6 @@ mod from_file;
 mod managed;
 mod overlay;
 mod print;
-mod reference;
 mod reload;
 mod shares;
 mod spelling;
@@ -28,8 +27,8 @@ pub use fault::{Fault, Validate};
 pub use from_file::secret_in;
 pub use managed::Managed;
 pub use overlay::Origins;
-pub use reference::reference;
-pub(crate) use reload::{Changes, Flat, flat};
+pub use print::flow;
+pub(crate) use reload::{Flat, changed_keys, flat};
 pub use shares::{ApplicationConfig, OriginBudgetConfig};
 pub use values::{ByteSize, HumanDuration, Secret};
 
@@ -62,12 +61,10 @@ pub struct Loaded<T> {
     pub origins: Origins,
 }
 
-impl<T: Serialize> Loaded<T> {
-    /// As YAML, secrets masked, each value with where it comes from.
-    pub fn to_yaml(&self) -> Result<String, serde_json::Error> {
-        print::annotated(&self.config, &self.origins)
-    }
-}
+/// The type of a whole configuration.
+pub trait Loadable: Serialize + DeserializeOwned + Default + Validate {}
+
+impl<T: Serialize + DeserializeOwned + Default + Validate> Loadable for T {}
 
 /// Checks the value of one key, written as on the command line.
 ///
@@ -82,21 +79,14 @@ pub fn check_value<T: DeserializeOwned + Validate>(text: &str) -> Result<(), Str
 /// Reads, merges and validates a daemon's configuration for a command.
 ///
 /// Its user may be unable to read the `fromFile` values. Those are then masked, and the values are not validated.
-pub fn load<T>(name: DaemonName, args: &DaemonArgs) -> Result<Loaded<T>, ConfigError>
-where
-    T: Serialize + DeserializeOwned + Default + Validate,
-{
-    let environment = overlay::utf8(name, std::env::vars_os()).map_err(ConfigError::Faults)?;
+pub fn load<T: Loadable>(name: DaemonName, args: &DaemonArgs) -> Result<Loaded<T>, ConfigError> {
+    let environment = overlay::environment(name)?;
     merge(name, args, read_file(args)?, environment, &Managed::new())
 }
 
 /// [`load`] for the daemon itself, which needs every `fromFile` value.
-pub(crate) fn load_own<T>(name: DaemonName, args: &DaemonArgs) -> Result<Loaded<T>, ConfigError>
-where
-    T: Serialize + DeserializeOwned + Default + Validate,
-{
-    let environment = overlay::utf8(name, std::env::vars_os()).map_err(ConfigError::Faults)?;
-    load_from(name, args, environment)
+pub(crate) fn load_own<T: Loadable>(name: DaemonName, args: &DaemonArgs) -> Result<Loaded<T>, ConfigError> {
+    load_layers(name, args, overlay::environment(name)?, &Managed::new())
 }
 
 /// [`load`] for a daemon that a manager may tell some keys: those that `said` has, or else those that it kept.
@@ -118,39 +108,24 @@ pub(crate) fn load_managed<C: DaemonConfig>(
     if managed.is_empty() {
         return Ok(local);
     }
-    let environment = overlay::utf8(name, std::env::vars_os()).map_err(ConfigError::Faults)?;
-    load_layers(name, args, environment, &managed).or_else(|error| {
+    load_layers(name, args, overlay::environment(name)?, &managed).or_else(|error| {
         let error = anyhow::Error::from(error);
         tracing::warn!("ignoring invalid configuration from the manager: {error:#}");
         Ok(local)
     })
 }
 
-/// [`load`] with the environment as an argument.
+/// [`load_own`] with the environment and the manager's values as arguments.
 ///
 /// Every value is laid over the defaults on its own, so that all faults are found at once: those of the file with line
 /// and column, those of the environment and the flags with the variable or the flag. What is at fault is left out, and
 /// the rest is validated.
-pub fn load_from<T>(
-    name: DaemonName,
-    args: &DaemonArgs,
-    environment: impl IntoIterator<Item = (String, String)>,
-) -> Result<Loaded<T>, ConfigError>
-where
-    T: Serialize + DeserializeOwned + Default + Validate,
-{
-    load_layers(name, args, environment, &Managed::new())
-}
-
-fn load_layers<T>(
+fn load_layers<T: Loadable>(
     name: DaemonName,
     args: &DaemonArgs,
     environment: impl IntoIterator<Item = (String, String)>,
     managed: &Managed,
-) -> Result<Loaded<T>, ConfigError>
-where
-    T: Serialize + DeserializeOwned + Default + Validate,
-{
+) -> Result<Loaded<T>, ConfigError> {
     let file = read_file(args)?;
     if !file.unread.is_empty() {
         return Err(ConfigError::Faults(file.unread));
@@ -167,23 +142,20 @@ struct ConfigFile {
 }
 
 /// Lays the file, the environment and the flags over the manager's values.
-fn merge<T>(
+fn merge<T: Loadable>(
     name: DaemonName,
     args: &DaemonArgs,
     ConfigFile { tree, unread }: ConfigFile,
     environment: impl IntoIterator<Item = (String, String)>,
     managed: &Managed,
-) -> Result<Loaded<T>, ConfigError>
-where
-    T: Serialize + DeserializeOwned + Default + Validate,
-{
+) -> Result<Loaded<T>, ConfigError> {
     let path = args.config.clone().unwrap_or_default();
     if tree.as_ref().is_some_and(|tree| !matches!(tree, Tree::Map(_))) {
         let problem = "line 1, column 1: a configuration must be a mapping of keys and values".to_owned();
         return Err(ConfigError::Syntax { path, problem });
     }
     let mut overrides = overlay::from_manager(managed);
-    overrides.extend(tree.as_ref().map(|tree| overlay::from_file(&path, tree)).unwrap_or_default());
+    overrides.extend(tree.iter().flat_map(|tree| overlay::from_file(&path, tree, &[])));
     let defaults = serde_json::to_value(T::default()).unwrap_or_default();
     let (environment, misspelt) = spelling::sort_out(name, &defaults, environment);
     overrides.extend(overlay::from_environment(name, environment));
@@ -256,10 +228,7 @@ fn yaml_options() -> serde_saphyr::Options {
 
 /// A way into the parser of the file, for tests/fuzz: what is loaded can be printed.
 #[cfg(feature = "fuzzing")]
-pub fn exercise<T>(name: DaemonName, text: &str)
-where
-    T: Serialize + DeserializeOwned + Default + Validate,
-{
+pub fn exercise<T: Loadable>(name: DaemonName, text: &str) {
     let Ok(tree) = parse_tree(text) else { return };
     let file = ConfigFile { tree, unread: Vec::new() };
     let merged = merge::<T>(name, &DaemonArgs::default(), file, [], &Managed::new());

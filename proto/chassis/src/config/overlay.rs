@@ -2,15 +2,14 @@
 //! not hide those of the others.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::tree::{Leaf, Place, Tree};
-use super::{Fault, Managed};
+use super::tree::{Place, Tree};
+use super::{ConfigError, Fault, Managed};
 use crate::daemon::DaemonName;
 
 /// One value and who gave it.
@@ -38,12 +37,22 @@ pub(super) enum Source {
     Flag(String),
 }
 
+impl Override<'static> {
+    /// `key` is written as in `--set`.
+    pub fn text(key: &str, value: &str, source: Source) -> Self {
+        Self {
+            path: key.split('.').map(str::to_owned).collect(),
+            given: Given::Text(value.to_owned()),
+            source,
+        }
+    }
+}
+
 impl Source {
     /// The place of a fault at this key.
     fn fault(&self, key: &[String]) -> String {
         match self {
-            Self::File(..) => format!("{self}: {}", key.join(".")),
-            Self::Manager => format!("{self}: {}", key.join(".")),
+            Self::File(..) | Self::Manager => format!("{self}: {}", key.join(".")),
             Self::Environment(_) | Self::Flag(_) => self.to_string(),
         }
     }
@@ -87,13 +96,10 @@ impl Origins {
 }
 
 /// The variables that are text; one that is meant for the daemon and is not, is a fault.
-pub(super) fn utf8(
-    name: DaemonName,
-    variables: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Vec<(String, String)>, Vec<Fault>> {
+pub(super) fn environment(name: DaemonName) -> Result<Vec<(String, String)>, ConfigError> {
     let prefix = name.environment_prefix();
     let (mut texts, mut faults) = (Vec::new(), Vec::new());
-    for (variable, value) in variables {
+    for (variable, value) in std::env::vars_os() {
         match (variable.into_string(), value.into_string()) {
             (Ok(variable), Ok(value)) => texts.push((variable, value)),
             (Ok(variable), Err(_)) if variable.starts_with(&prefix) => {
@@ -102,27 +108,27 @@ pub(super) fn utf8(
             _ => {}
         }
     }
-    if faults.is_empty() { Ok(texts) } else { Err(faults) }
+    if faults.is_empty() { Ok(texts) } else { Err(ConfigError::Faults(faults)) }
 }
 
 /// What the manager says.
 pub(super) fn from_manager(managed: &Managed) -> Vec<Override<'static>> {
-    let given = |(key, value): (&String, &String)| Override {
-        path: key.split('.').map(str::to_owned).collect(),
-        given: Given::Text(value.clone()),
-        source: Source::Manager,
-    };
-    managed.iter().map(given).collect()
+    managed.iter().map(|(key, value)| Override::text(key, value, Source::Manager)).collect()
 }
 
-/// Every value of the file.
-pub(super) fn from_file<'a>(file: &Path, tree: &'a Tree) -> Vec<Override<'a>> {
-    let given = |Leaf { path, place, tree }| Override {
-        path,
-        given: Given::Yaml(tree),
-        source: Source::File(file.to_path_buf(), place),
-    };
-    tree.leaves().into_iter().filter(|leaf| !leaf.path.is_empty()).map(given).collect()
+/// Every value in a section of the file. A scalar, a list, and a map without keys are set as a whole.
+pub(super) fn from_file<'a>(file: &Path, tree: &'a Tree, section: &[String]) -> Vec<Override<'a>> {
+    let Tree::Map(entries) = tree else { return Vec::new() };
+    let mut overrides = Vec::new();
+    for (key, inner) in entries {
+        let path = [section, std::slice::from_ref(&key.value)].concat();
+        let source = Source::File(file.to_owned(), key.referenced.into());
+        match &inner.value {
+            Tree::Map(keys) if !keys.is_empty() => overrides.extend(from_file(file, &inner.value, &path)),
+            whole => overrides.push(Override { path, given: Given::Yaml(whole), source }),
+        }
+    }
+    overrides
 }
 
 /// Variables that start with the daemon's prefix, sorted so that faults come in a stable order.
@@ -207,17 +213,16 @@ fn together<T: DeserializeOwned>(value: &Value, set: &[(Override<'_>, String)]) 
     let merged = set
         .iter()
         .try_fold(value.clone(), |value, (change, _)| merge(value, &change.path, reading(&change.given)))?;
-    serde_json::from_value::<T>(merged.clone()).map_err(|error| error.to_string())?;
-    Ok(merged)
+    checked::<T>(merged)
+}
+
+fn checked<T: DeserializeOwned>(value: Value) -> Result<Value, String> {
+    serde_json::from_value::<T>(value.clone()).map(|_| value).map_err(|error| error.to_string())
 }
 
 /// The value with the change in it. Text is read as YAML (`[a, b]`, `12`, `true`), or else is the plain text it is.
 fn accept<T: DeserializeOwned>(value: &Value, change: &Override<'_>) -> Result<Value, String> {
-    let attempt = |leaf: Value| {
-        let changed = merge(value.clone(), &change.path, leaf)?;
-        serde_json::from_value::<T>(changed.clone()).map_err(|error| error.to_string())?;
-        Ok(changed)
-    };
+    let attempt = |leaf| merge(value.clone(), &change.path, leaf).and_then(checked::<T>);
     attempt(reading(&change.given)).or_else(|problem| match &change.given {
         Given::Text(text) => attempt(Value::String(text.clone())).map_err(|_: String| problem),
         Given::Yaml(_) => Err(problem),
@@ -238,10 +243,8 @@ fn advised(problem: String, change: &Override<'_>, defaults: &Value) -> String {
 fn blame<T: DeserializeOwned>(value: &Value, change: &Override<'_>, problem: String) -> Fault {
     let mut source = change.source.clone();
     if let (Source::File(_, place), Given::Yaml(tree)) = (&mut source, &change.given) {
-        let refused = |leaf| {
-            let changed = merge(value.clone(), &change.path, leaf);
-            changed.is_ok_and(|changed| serde_json::from_value::<T>(changed).is_err())
-        };
+        let refused =
+            |leaf| merge(value.clone(), &change.path, leaf).is_ok_and(|it| checked::<T>(it).is_err());
         *place = tree.blame(&refused).unwrap_or(*place);
     }
     Fault::new(source.fault(&change.path), problem)
@@ -250,8 +253,7 @@ fn blame<T: DeserializeOwned>(value: &Value, change: &Override<'_>, problem: Str
 fn reading(given: &Given<'_>) -> Value {
     match given {
         Given::Yaml(tree) => tree.value(),
-        Given::Text(text) => serde_saphyr::from_str_with_options(text, super::yaml_options())
-            .unwrap_or_else(|_| Value::String(text.to_owned())),
+        Given::Text(text) => super::parse_value(text).unwrap_or_else(|| text.as_str().into()),
     }
 }
 

@@ -5,13 +5,16 @@ use std::fmt::Write;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::Loaded;
 use super::overlay::Origins;
 
-/// Secrets are masked by their type.
-pub(crate) fn annotated<T: Serialize>(config: &T, origins: &Origins) -> Result<String, serde_json::Error> {
-    let mut text = String::new();
-    write_section(&serde_json::to_value(config)?, &mut Vec::new(), origins, &mut text);
-    Ok(text)
+impl<T: Serialize> Loaded<T> {
+    /// As YAML, each value with where it comes from. Secrets are masked by their type.
+    pub fn to_yaml(&self) -> Result<String, serde_json::Error> {
+        let mut text = String::new();
+        write_section(&serde_json::to_value(&self.config)?, &mut Vec::new(), &self.origins, &mut text);
+        Ok(text)
+    }
 }
 
 fn write_section(value: &Value, path: &mut Vec<String>, origins: &Origins, text: &mut String) {
@@ -34,7 +37,7 @@ fn write_section(value: &Value, path: &mut Vec<String>, origins: &Origins, text:
 }
 
 /// On one line. JSON is YAML; text is bare where a reader gets the same text.
-pub(crate) fn flow(value: &Value) -> String {
+pub fn flow(value: &Value) -> String {
     match value {
         Value::String(text) if is_plain(text) => text.clone(),
         other => other.to_string(),
@@ -43,6 +46,5 @@ pub(crate) fn flow(value: &Value) -> String {
 
 fn is_plain(text: &str) -> bool {
     let harmless = text.chars().all(|c| c.is_ascii_alphanumeric() || "._/:+-@".contains(c));
-    let read = serde_saphyr::from_str_with_options::<Value>(text, super::yaml_options());
-    harmless && read.is_ok_and(|read| read == Value::String(text.to_owned()))
+    harmless && super::parse_value(text).is_some_and(|read| read == text)
 }

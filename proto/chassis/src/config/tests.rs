@@ -85,7 +85,8 @@ fn load_traced(given: Given) -> Result<Loaded<Config>, String> {
         assignments: given.flags.iter().map(flag).collect(),
         ..DaemonArgs::default()
     };
-    load_from(NAME, &args, given.environment.iter().map(owned)).map_err(|error| error.to_string())
+    load_layers(NAME, &args, given.environment.iter().map(owned), &Managed::new())
+        .map_err(|error| error.to_string())
 }
 
 fn assert_has(text: &str, parts: &[&str]) {
@@ -172,7 +173,7 @@ fn faults_name_their_place_and_what_is_allowed() {
 #[test]
 fn a_missing_file_is_told_what_would_do() {
     let args = DaemonArgs { config: Some("/nonexistent/peer.yaml".into()), ..DaemonArgs::default() };
-    let message = load_from::<Config>(NAME, &args, []).unwrap_err().to_string();
+    let message = load_layers::<Config>(NAME, &args, [], &Managed::new()).unwrap_err().to_string();
     assert_has(&message, &["there is no configuration file /nonexistent/peer.yaml", "{}"]);
     assert_eq!(load_given(Given { file: "{}\n", ..Given::default() }), Ok(Config::default()));
 }
@@ -276,7 +277,7 @@ fn from_file_gives_a_daemon_its_secret_and_a_command_a_mask() {
         let value = format!("{{fromFile: {}}}", path.display());
         fs::write(&config, format!("label: a\ntoken: {value}\nmirrors: [{{host: {value}}}]\n")).unwrap();
     };
-    let fault = || load_from::<Config>(NAME, &args, []).unwrap_err().to_string();
+    let fault = || load_layers::<Config>(NAME, &args, [], &Managed::new()).unwrap_err().to_string();
     name(&secret);
     assert!(fault().contains("line 2, column 9: fromFile: cannot read "), "{}", fault());
     let command = load::<Config>(NAME, &args).unwrap().config;
@@ -285,7 +286,7 @@ fn from_file_gives_a_daemon_its_secret_and_a_command_a_mask() {
     fs::write(&secret, "\n").unwrap();
     assert!(fault().contains("secret is empty"), "{}", fault());
     fs::write(&secret, "12345\n").unwrap();
-    let daemon = load_from::<Config>(NAME, &args, []).unwrap().config;
+    let daemon = load_layers::<Config>(NAME, &args, [], &Managed::new()).unwrap().config;
     assert_eq!((daemon.token.expose(), daemon.mirrors[0].host.as_str()), ("12345", "12345"));
     let setting = format!("{{fromFile: {}}}", secret.display());
     fs::write(&config, "{}").unwrap();
@@ -317,7 +318,7 @@ fn from_file_drops_what_editors_add() {
     ];
     for (bytes, expected) in table {
         fs::write(&secret, bytes).unwrap();
-        let loaded = load_from::<Config>(NAME, &args, []);
+        let loaded = load_layers::<Config>(NAME, &args, [], &Managed::new());
         match expected {
             Ok(value) => assert_eq!(loaded.unwrap().config.token.expose(), value),
             Err(problem) => assert_has(&loaded.unwrap_err().to_string(), &[problem]),

@@ -32,35 +32,7 @@ pub(super) enum Tree {
     Scalar(Value),
 }
 
-/// A value that is set as a whole: a scalar, a list, or a map without keys.
-#[derive(Debug)]
-pub(super) struct Leaf<'a> {
-    pub path: Vec<String>,
-    /// Where its key stands.
-    pub place: Place,
-    pub tree: &'a Tree,
-}
-
 impl Tree {
-    pub fn leaves(&self) -> Vec<Leaf<'_>> {
-        let mut leaves = Vec::new();
-        self.collect(&mut Vec::new(), Place { line: 1, column: 1 }, &mut leaves);
-        leaves
-    }
-
-    fn collect<'a>(&'a self, path: &mut Vec<String>, place: Place, leaves: &mut Vec<Leaf<'a>>) {
-        match self {
-            Self::Map(entries) if !entries.is_empty() => {
-                for (key, inner) in entries {
-                    path.push(key.value.clone());
-                    inner.value.collect(path, key.referenced.into(), leaves);
-                    path.pop();
-                }
-            }
-            _ => leaves.push(Leaf { path: path.clone(), place, tree: self }),
-        }
-    }
-
     pub fn value(&self) -> Value {
         match self {
             Self::Scalar(value) => value.clone(),

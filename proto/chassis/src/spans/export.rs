@@ -1,13 +1,12 @@
 //! The way to the collector.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
+use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{self as wire, ResourceSpans, ScopeSpans, Status, status};
 use tokio::sync::{Mutex, mpsc};
@@ -40,10 +39,7 @@ pub fn start(
     let exporter = Exporter { spans, batch, client, resource, counts, failing: false, stopping };
     let exporter = Arc::new(Mutex::new(exporter));
     let last = exporter.clone();
-    tasks.spawn("span export", OnEnd::Fatal, async move {
-        exporter.lock().await.run().await;
-        Ok::<_, Infallible>(())
-    });
+    tasks.run("span export", OnEnd::Fatal, async move { exporter.lock().await.run().await });
     tasks.on_flush("spans", async move {
         last.lock().await.flush().await;
         Ok(())
@@ -57,7 +53,7 @@ pub fn resource(daemon: &Daemon, instance: &str) -> Resource {
         ("service.version", daemon.version),
         ("service.instance.id", instance),
     ];
-    let attributes = attributes.map(|(key, value)| key_value(key, &Value::Text(value.to_owned())));
+    let attributes = attributes.map(|(key, value)| key_value(key, Value::StringValue(value.to_owned())));
     Resource { attributes: attributes.into(), ..Resource::default() }
 }
 
@@ -147,9 +143,7 @@ impl Exporter {
             None => (count, format!("no answer within {SEND:?}")),
         };
         self.counts.sent.inc_by((count - rejected) as u64);
-        if rejected > 0 {
-            self.counts.dropped(super::NOT_TAKEN, rejected);
-        }
+        self.counts.dropped(super::NOT_TAKEN, rejected);
         let failed = rejected > 0;
         if failed && !self.failing {
             tracing::warn!(
@@ -174,7 +168,7 @@ fn span(Span { begun, began, took, about }: &Span) -> wire::Span {
         kind: wire::span::SpanKind::Internal.into(),
         start_time_unix_nano: nanoseconds(*began),
         end_time_unix_nano: nanoseconds(*began + *took),
-        attributes: attributes.iter().map(|(key, value)| key_value(key, value)).collect(),
+        attributes: attributes.iter().map(|(key, value)| key_value(key, value.clone())).collect(),
         status: error
             .as_ref()
             .map(|message| Status { message: message.clone(), code: status::StatusCode::Error.into() }),
@@ -182,11 +176,7 @@ fn span(Span { begun, began, took, about }: &Span) -> wire::Span {
     }
 }
 
-fn key_value(key: &str, value: &Value) -> KeyValue {
-    let value = match value {
-        Value::Text(text) => any_value::Value::StringValue(text.clone()),
-        Value::Number(number) => any_value::Value::IntValue(i64::try_from(*number).unwrap_or(i64::MAX)),
-    };
+fn key_value(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
 }
 

@@ -11,12 +11,12 @@
 
 mod export;
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_types::{Caller, Ids, RequestId, SpanId};
 use http::Uri;
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -149,12 +149,6 @@ pub struct About {
     error: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-enum Value {
-    Text(String),
-    Number(u64),
-}
-
 /// A span that has ended.
 #[derive(Debug)]
 struct Span {
@@ -179,10 +173,9 @@ impl Spans {
         }
         let (queue, spans) = mpsc::channel(QUEUE);
         export::start(endpoint, export::resource(daemon, instance), (spans, counts.clone()), tasks)?;
-        let seed = RandomState::new().build_hasher().finish();
         // Saturates: a ratio of 1 is all of them, 0 is none.
         let sampled_up_to = (sample_ratio * u64::MAX as f64) as u64;
-        Ok(Self(Some(Arc::new(Inner { ids: Ids::new(seed), sampled_up_to, queue, counts }))))
+        Ok(Self(Some(Arc::new(Inner { ids: Ids::new(rand::random()), sampled_up_to, queue, counts }))))
     }
 
     /// Begins the trace of a request, if it is one of those that are traced.
@@ -243,13 +236,13 @@ impl About {
 
     #[must_use]
     pub fn text(mut self, key: &'static str, value: impl ToString) -> Self {
-        self.attributes.push((key, Value::Text(value.to_string())));
+        self.attributes.push((key, Value::StringValue(value.to_string())));
         self
     }
 
     #[must_use]
     pub fn number(mut self, key: &'static str, value: u64) -> Self {
-        self.attributes.push((key, Value::Number(value)));
+        self.attributes.push((key, Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX))));
         self
     }
 

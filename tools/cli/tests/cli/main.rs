@@ -14,6 +14,7 @@ mod pipes;
 mod preheat;
 mod program;
 mod reference;
+mod reference_keys;
 mod reference_pages;
 mod resources;
 mod units;

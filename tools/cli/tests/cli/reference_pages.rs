@@ -1,7 +1,8 @@
 //! Generates the reference pages from the daemons' own types.
 
-use d7y_chassis::config::reference;
 use d7y_chassis::metrics::{Described, DescribedLabel};
+
+use crate::reference_keys::reference;
 
 /// The command that rewrites the pages.
 pub const UPDATE: &str = "D7Y_UPDATE_DOCS=1 cargo xtask test d7y-cli the_references_are_up_to_date";

@@ -2,11 +2,10 @@
 
 use std::fmt::Write;
 
+use d7y_chassis::config::flow;
+use d7y_chassis::{Daemon, DaemonConfig};
 use schemars::{JsonSchema, schema_for};
 use serde_json::Value;
-
-use super::print::flow;
-use crate::daemon::{Daemon, DaemonConfig};
 
 /// One section of the reference, in Markdown: a table of all keys of a daemon.
 pub fn reference<C: DaemonConfig + JsonSchema>(daemon: &Daemon) -> String {
