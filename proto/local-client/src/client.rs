@@ -203,8 +203,7 @@ impl LocalClient {
 
     /// Says that containers are starting for this long from now, so that the peer's background work waits.
     pub async fn note_starts(&self, lasts: Duration, deadline: Duration) -> Result<(), ClientError> {
-        let lasts_ms = u32::try_from(lasts.as_millis()).unwrap_or(u32::MAX);
-        self.done(request::Kind::NoteStarts(local::NoteStarts { lasts_ms }), deadline).await
+        self.done(request::Kind::NoteStarts(local::NoteStarts { lasts_ms: millis(lasts) }), deadline).await
     }
 
     /// The access trace of an image. It has no runs if none is known.

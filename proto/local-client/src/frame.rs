@@ -59,20 +59,13 @@ impl Header {
     }
 }
 
-/// The header of a frame that carries a message of this many bytes.
-pub(crate) fn header(
-    id: u64,
-    message: &[u8],
-    has_descriptor: bool,
-) -> Result<[u8; HEADER_BYTES], FrameError> {
-    if message.len() > MAX_FRAME_BYTES {
-        return Err(FrameError::TooLarge(message.len()));
-    }
+/// The header of a frame. [`encode`] has made the message, and so has checked its length.
+pub(crate) fn header(id: u64, message: &[u8], has_descriptor: bool) -> [u8; HEADER_BYTES] {
     let flag = if has_descriptor { DESCRIPTOR_FLAG } else { 0 };
     let mut out = [0; HEADER_BYTES];
     out[..4].copy_from_slice(&(message.len() as u32 | flag).to_le_bytes());
     out[4..].copy_from_slice(&id.to_le_bytes());
-    Ok(out)
+    out
 }
 
 pub(crate) fn encode(message: &impl Message) -> Result<Bytes, FrameError> {

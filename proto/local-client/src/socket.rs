@@ -106,7 +106,7 @@ pub(crate) async fn write_frame(
     message: &[u8],
     descriptor: Option<BorrowedFd<'_>>,
 ) -> Result<(), FrameError> {
-    let header = header(id, message, descriptor.is_some())?;
+    let header = header(id, message, descriptor.is_some());
     let total = header.len() + message.len();
     let mut sent = 0;
     while sent < total {

@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -119,19 +118,12 @@ async fn keep_asking(asking: &Asking, known: watch::Sender<Discovered>) {
 }
 
 /// Why there is no answer, in one line.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub enum AskError {
     /// The manager is there and knows no such cluster.
     NoCluster(String),
     Other(String),
-}
-
-impl fmt::Display for AskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoCluster(why) | Self::Other(why) => f.write_str(why),
-        }
-    }
 }
 
 /// Asks once, also for somebody who only looks whether the manager is there.
