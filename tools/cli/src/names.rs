@@ -8,6 +8,8 @@ use anyhow::{Context, Result};
 use containerd_client::services::v1::{InfoRequest, ListImagesRequest};
 use d7y_installer::containerd::Api;
 
+use crate::image_name::Known;
+
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The labels by which an index in the content store refers to its manifests.
 const CHILD_LABEL: &str = "containerd.io/gc.ref.content.";
@@ -38,6 +40,10 @@ impl Names {
     /// The names with a tag that point to this manifest now, sorted.
     pub fn tags(&self, manifest: &str) -> &[String] {
         self.tags.get(manifest).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn image<'a>(&'a self, reference: &'a str, manifest: &'a str) -> Known<'a> {
+        Known { reference, manifest, tags: self.tags(manifest) }
     }
 
     /// The names of the container with this snapshot key: nerdctl's, or its pod's and its own.

@@ -17,6 +17,11 @@ impl<const N: usize> Table<N> {
     }
 }
 
+/// A table whose columns are all aligned to the left.
+pub fn left_aligned<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    aligned(&std::iter::once(head.map(str::to_owned)).chain(rows).collect::<Vec<_>>(), N)
+}
+
 /// Rows of equal length, with the first `left` columns to the left and the others to the right.
 pub fn aligned<Row: AsRef<[String]>>(rows: &[Row], left: usize) -> String {
     let width =

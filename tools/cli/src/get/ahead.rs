@@ -39,10 +39,10 @@ struct Source {
 }
 
 impl Source {
-    /// `None` if nothing can be copied ahead. Peers of 7c55f28 give no version.
+    /// `None` if nothing can be copied ahead.
     fn of(file: &File, progress: &FileProgress) -> Option<Self> {
         let (version, piece_bytes) = (progress.device_version, progress.piece_bytes);
-        let is_usable = version != 0 && (1..=MAX_PIECE_BYTES).contains(&piece_bytes);
+        let is_usable = (1..=MAX_PIECE_BYTES).contains(&piece_bytes);
         is_usable.then_some(Self { inode: file.metadata().ok()?.ino(), version, piece_bytes })
     }
 }
@@ -145,7 +145,6 @@ mod tests {
         for (case, last, is_same_file, expected) in [
             ("unchanged", progress(5, 4), true, "aabbCCd"),
             ("a piece was replaced", progress(6, 4), true, "AABBCCD"),
-            ("an older peer took over", progress(0, 4), true, "AABBCCD"),
             ("pieces of uneven length", progress(5, 1), true, "aaBBCCD"),
             ("another file", progress(5, 4), false, "AABBCCD"),
         ] {

@@ -23,7 +23,7 @@ use d7y_origin::image::{Image, ImageName, Platform};
 use crate::node_peer::NodePeer;
 use crate::status;
 use convert::TargetFormat;
-use publish::{Existing, Publication};
+use publish::Publication;
 use registry::Registry;
 use trace::Trace;
 use view::{View, Viewed, each_layer};
@@ -112,9 +112,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Command::Inspect { image, output } => image.show(View::Formats(*output)),
         Command::Tree(image) => image.show(View::Files),
         Command::Check(image) => image.show(View::Verdicts),
-        Command::Index { image, key, force, trace } => {
-            index(image, key, if *force { Existing::Replace } else { Existing::Keep }, *trace)
-        }
+        Command::Index { image, key, force, trace } => index(image, key, *force, *trace),
     };
     let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
     done.or_else(
@@ -129,7 +127,7 @@ fn convert(named: &Named, target: &ImageName, format: TargetFormat) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-fn index(named: &Named, key: &Path, existing: Existing, adds_trace: bool) -> Result<ExitCode> {
+fn index(named: &Named, key: &Path, replaces: bool, adds_trace: bool) -> Result<ExitCode> {
     let no_key = || {
         format!(
             "cannot read a signing key from {}; pass one with --key (generate it with `openssl rand -hex 32`)",
@@ -141,7 +139,7 @@ fn index(named: &Named, key: &Path, existing: Existing, adds_trace: bool) -> Res
     let (registry, image) = named.open_to_push(UPLOAD)?;
     let trace = adds_trace.then(|| registry.runtime.block_on(Trace::recorded(&named.peer, image.manifest)));
     let (trace, publication) =
-        (trace.transpose()?, Publication { registry: &registry, signer: &signer, existing });
+        (trace.transpose()?, Publication { registry: &registry, signer: &signer, replaces });
     let publish = |layer: &_| publication.publish(layer, trace.as_ref().map(|trace| trace.of_layer(layer)));
     let code = each_layer(&image.layers, publish);
     if image.root != image.manifest {

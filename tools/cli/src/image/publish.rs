@@ -25,17 +25,11 @@ const IMMUTABLE_TAG: [u16; 4] = [400, 405, 409, 412];
 const NOT_PUSHED: &str = "cannot push to the image's repository";
 const NO_FILE: &str = "cannot save the layer in $TMPDIR";
 
-/// What is to become of an index that a layer has already.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
-    Keep,
-    Replace,
-}
-
 pub struct Publication<'a> {
     pub registry: &'a Registry,
     pub signer: &'a IndexSigner,
-    pub existing: Existing,
+    /// Whether an index that a layer has already is replaced.
+    pub replaces: bool,
 }
 
 impl Publication<'_> {
@@ -94,8 +88,7 @@ impl Publication<'_> {
 
     /// The layer's index with the parts of its copy, if it is to be kept and none of those is missing. A missing start pack is left out.
     fn existing_index(&self, layer: &LayerRef) -> Result<Option<(LayerIndex, Vec<Pushed>)>> {
-        let Some((index, key)) = self.registry.published(layer).filter(|_| self.existing == Existing::Keep)
-        else {
+        let Some((index, key)) = self.registry.published(layer).filter(|_| !self.replaces) else {
             return Ok(None);
         };
         ensure!(

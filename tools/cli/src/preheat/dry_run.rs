@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use d7y_command::table::aligned;
+use d7y_command::table::left_aligned;
 use serde_json::json;
 
 use super::args::Args;
@@ -17,7 +17,7 @@ pub async fn run(api: &Api, args: &Args, list: &Wishlist) -> Result<ExitCode> {
     let request =
         json!({ "clusters": args.cluster, "workloads": Vec::from_iter(list.wanted.iter().map(workload)) });
     let answer = api.post("/api/v1/preheat-nodes", &request).await.context("cannot list the nodes")?;
-    let (mut table, mut rows) = (vec![["IMAGE", "WORKLOAD", "NODES"].map(str::to_owned)], Vec::new());
+    let (mut table, mut rows) = (Vec::new(), Vec::new());
     for (wanted, nodes) in list.wanted.iter().zip(items(&answer)) {
         let names = items(nodes).iter().map(|node| match node["missing"].as_str() {
             Some(why) => format!("{} ({why})", text(&node["name"])),
@@ -32,7 +32,7 @@ pub async fn run(api: &Api, args: &Args, list: &Wishlist) -> Result<ExitCode> {
         table.push([shown(&wanted.name), wanted.used_by.join(","), names]);
         rows.push(json!({ "image": shown(&wanted.name), "workloads": wanted.used_by, "nodes": nodes, "unknown_rules": wanted.unknown }));
     }
-    args.output.print(&rows.into(), &aligned(&table, 3))?;
+    args.output.print(&rows.into(), &left_aligned(["IMAGE", "WORKLOAD", "NODES"], table))?;
     eprintln!(
         "Dry run: nothing was downloaded. Parts of the manifests: {} skipped, {} unusable.",
         list.skipped, list.cold

@@ -104,9 +104,8 @@ fn status(job: &Job) -> String {
 
 fn bar(image: &str) -> ProgressBar {
     let style = ProgressStyle::with_template("{prefix} [{bar:24}] {wide_msg}");
-    let bar = ProgressBar::new(1).with_prefix(image.to_owned());
-    // The template is a constant; a bar without it is still a bar.
-    style.map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style.progress_chars("=> ")))
+    let style = style.expect("the template is a valid constant").progress_chars("=> ");
+    ProgressBar::new(1).with_prefix(image.to_owned()).with_style(style)
 }
 
 #[cfg(test)]

@@ -117,20 +117,17 @@ async fn schedule(api: &Api, args: &Args, cron: &str) -> Result<()> {
     );
     let (mut all, mut lines) = (Vec::new(), Vec::new());
     for image in &args.images {
-        let mut new = json!({
+        let new = json!({
             "cron": cron,
             "image": image,
             "platform": args.platforms(),
             "scope": args.scope(),
+            "selector": args.selector,
             "count": args.count,
             "ips": args.ips,
             "clusters": args.cluster,
             "timeout_seconds": args.timeout.as_secs().max(1),
         });
-        // An older manager refuses a key that it does not know.
-        if let Some(selector) = &args.selector {
-            new["selector"] = json!(selector);
-        }
         let made = api.post("/api/v1/schedules", &new).await;
         let made = made.with_context(|| format!("{} cannot be scheduled", shown(image)))?;
         let first = made["next_at"].as_str().unwrap_or_default();

@@ -161,10 +161,7 @@ fn version(job: &Job) -> String {
 
 fn place(job: &Job) -> String {
     let (holders, word) = (&job.answer["holders"], if job.is_removal() { "from" } else { "on" });
-    let (Some(seeds), Some(nodes)) = (holders["seeds"].as_u64(), holders["nodes"].as_u64()) else {
-        let peers = counted(job.totals().peers_done as u64, "peer");
-        return format!("{word} {peers}, by finished downloads that this older manager cannot check again");
-    };
+    let [seeds, nodes] = ["seeds", "nodes"].map(|kind| holders[kind].as_u64().unwrap_or_default());
     let selector = Some(&job.label.selector).filter(|selector| !selector.is_empty());
     let selector = selector.map(|selector| format!(" with {selector}")).unwrap_or_default();
     format!("{word} {} and {}{selector}", counted(seeds, "seed"), counted(nodes, "node"))
@@ -178,9 +175,7 @@ fn retention(done: &[&Job]) -> Option<String> {
     {
         return Some(format!("Pinned until {end}."));
     }
-    let has_old_peers = done.iter().any(|job| job.answer["holders"]["unchecked"].as_u64() > Some(0));
-    let old = if has_old_peers { ", except on the older peers that were not checked again" } else { "" };
-    Some(format!("Kept for {}{old}.", humantime::format_duration(Duration::from_secs(seconds))))
+    Some(format!("Kept for {}.", humantime::format_duration(Duration::from_secs(seconds))))
 }
 
 fn freed(jobs: &[Job]) -> Option<String> {

@@ -34,7 +34,21 @@ struct Planned {
 impl Request {
     /// Lists the files of each source, and creates the jobs.
     pub async fn start(api: &Api, args: &Args, list: &Wishlist, logins: &Logins) -> Result<(Self, Vec<Job>)> {
-        let request = Self::plan(args, list, logins).await?;
+        let (mut planned, mut cold) = (Vec::new(), list.cold);
+        for wanted in &list.wanted {
+            let jobs = jobs_for(args, wanted, logins).await;
+            match jobs.with_context(|| format!("{} cannot be preheated", shown(&wanted.name))) {
+                Ok(jobs) => planned.extend(jobs),
+                Err(error) if wanted.pod.is_some() => {
+                    eprintln!("d7y: {error:#}");
+                    cold += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        ensure!(!planned.is_empty(), "nothing in the manifests can be preheated");
+        ensure!(planned.len() <= MAX_JOBS, "one command can have at most {MAX_JOBS} jobs; split it");
+        let request = Self { planned, cold, deadline: Instant::now() + args.timeout };
         request.create(api, args.timeout).await.map(|jobs| (request, jobs))
     }
 
@@ -62,24 +76,6 @@ impl Request {
             renewal.refresh().await;
         }
         self.create(api, left).await.map(Some).context("cannot renew the signed URLs")
-    }
-
-    async fn plan(args: &Args, list: &Wishlist, logins: &Logins) -> Result<Self> {
-        let (mut planned, mut cold) = (Vec::new(), list.cold);
-        for wanted in &list.wanted {
-            let jobs = jobs_for(args, wanted, logins).await;
-            match jobs.with_context(|| format!("{} cannot be preheated", shown(&wanted.name))) {
-                Ok(jobs) => planned.extend(jobs),
-                Err(error) if wanted.pod.is_some() => {
-                    eprintln!("d7y: {error:#}");
-                    cold += 1;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        ensure!(!planned.is_empty(), "nothing in the manifests can be preheated");
-        ensure!(planned.len() <= MAX_JOBS, "one command can have at most {MAX_JOBS} jobs; split it");
-        Ok(Self { planned, cold, deadline: Instant::now() + args.timeout })
     }
 
     /// Creates all jobs, or cancels those that it has created.

@@ -44,11 +44,7 @@ pub struct LayerStatus {
 
 /// Those that are meant, of the layers that were left to containerd.
 pub fn left(all: Vec<LeftView>, name: &str, names: &Names) -> Vec<LeftView> {
-    let is_meant = |left: &LeftView| {
-        Known { reference: &left.reference, manifest: &left.manifest, tags: names.tags(&left.manifest) }
-            .is_meant_by(name)
-    };
-    all.into_iter().filter(is_meant).collect()
+    all.into_iter().filter(|left| names.image(&left.reference, &left.manifest).is_meant_by(name)).collect()
 }
 
 /// One line for each layer that was left to containerd.
@@ -69,11 +65,13 @@ pub fn find<'a>(images: &'a [ImageView], name: &str, names: &Names) -> Result<&'
     if let Some(exact) = exact {
         return Ok(exact);
     }
-    let meant: Vec<_> = images.iter().filter(|image| known(image, names).is_meant_by(name)).collect();
+    let meant =
+        Vec::from_iter(images.iter().filter(|it| names.image(&it.reference, &it.manifest).is_meant_by(name)));
     let list = |images: &[&ImageView]| {
-        let lines =
-            images.iter().map(|image| format!("\n  {} {}", known(image, names).shown(), image.manifest));
-        lines.collect::<String>() + &names.hint()
+        let line = |it: &&ImageView| {
+            format!("\n  {} {}", names.image(&it.reference, &it.manifest).shown(), it.manifest)
+        };
+        images.iter().map(line).collect::<String>() + &names.hint()
     };
     match meant.as_slice() {
         [one] => Ok(one),
@@ -86,10 +84,6 @@ pub fn find<'a>(images: &'a [ImageView], name: &str, names: &Names) -> Result<&'
             bail!("{name:?} matches several images; add a tag, or use the start of a digest:{}", list(many))
         }
     }
-}
-
-fn known<'a>(image: &'a ImageView, names: &'a Names) -> Known<'a> {
-    Known { reference: &image.reference, manifest: &image.manifest, tags: names.tags(&image.manifest) }
 }
 
 impl Status {
@@ -118,11 +112,6 @@ impl Status {
             layers,
             left: Vec::new(),
         }
-    }
-
-    pub fn with_left(self, left: Vec<LeftView>) -> Self {
-        let left = left.into_iter().filter(|left| left.manifest == self.manifest).collect();
-        Self { left, ..self }
     }
 
     pub fn name(&self) -> String {

@@ -115,7 +115,7 @@ pub async fn image(ImageArgs { image, common }: &ImageArgs) -> Result<ExitCode> 
     let places = common.places()?;
     let peer: StatusView = ask(PEER, places.peer, "/status").await?;
     // An older snapshotter does not know.
-    let left = places.ask_snapshotter("/left").await.unwrap_or_default();
+    let left: Vec<LeftView> = places.ask_snapshotter("/left").await.unwrap_or_default();
     let (images, mut names): (Vec<ImageView>, _) =
         (places.ask_snapshotter("/images").await?, Names::default());
     if image::find(&images, image, &names).map_or(true, |found| Known::lacks_tag(&found.reference)) {
@@ -125,7 +125,8 @@ pub async fn image(ImageArgs { image, common }: &ImageArgs) -> Result<ExitCode> 
         Ok(found) => found,
         Err(error) => return not_lazy(image::left(left, image, &names), common.output, error),
     };
-    let status = image::Status::of(found, &peer, &names).with_left(left);
+    let mut status = image::Status::of(found, &peer, &names);
+    status.left.extend(left.into_iter().filter(|left| left.manifest == found.manifest));
     common.output.print(&status, &status.text()).map(|()| ExitCode::SUCCESS)
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use d7y_command::table::{aligned, amount, counted, percent};
+use d7y_command::table::{amount, counted, left_aligned, percent};
 use d7y_snapshotter::volumes::VolumeView;
 use d7y_volume::Progress;
 
@@ -19,9 +19,8 @@ pub fn table(volumes: &[VolumeView]) -> String {
         let (present, size) = (of(|it| percent(it.share())), of(|it| amount(it.bytes)));
         [volume.source.clone(), present, size, pod(volume), volume.state()]
     };
-    let head = ["MODEL", "PRESENT", "SIZE", "POD", "STATE"].map(str::to_owned);
-    let rows: Vec<_> = std::iter::once(head).chain(volumes.iter().map(row)).collect();
-    if volumes.is_empty() { String::new() } else { format!("\n{}", aligned(&rows, 5)) }
+    let table = left_aligned(["MODEL", "PRESENT", "SIZE", "POD", "STATE"], volumes.iter().map(row));
+    if volumes.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
 /// True for the volume's pod, and for a part of its source.

@@ -22,16 +22,9 @@ pub struct Marks {
     service_account: PathBuf,
 }
 
-/// A Node that is to lose marks.
-pub struct MarkedNode<'a> {
-    marks: &'a Marks,
-    name: &'a str,
-    client: Client,
-}
-
 impl Marks {
-    /// None when nothing is to be removed.
-    pub fn node(&self) -> Result<Option<MarkedNode<'_>>> {
+    /// The Node's name, and a client for it. None when nothing is to be removed.
+    pub fn node(&self) -> Result<Option<(&str, Client)>> {
         if self.untaint.is_empty() && self.unlabel.is_empty() {
             return Ok(None);
         }
@@ -40,19 +33,14 @@ impl Marks {
             .as_deref()
             .context("pass the Node's name with --node, or set NODE_NAME from spec.nodeName")?;
         ensure!(is_node_name(name), "{name:?} is not the name of a Node");
-        let client = Client::from_environment(&self.service_account)?.retrying();
-        Ok(Some(MarkedNode { marks: self, name, client }))
+        Ok(Some((name, Client::from_environment(&self.service_account)?.retrying())))
     }
-}
 
-impl MarkedNode<'_> {
     /// Marks that are not there are no fault.
-    pub async fn release(&self) -> Result<()> {
-        let Marks { untaint, unlabel, .. } = self.marks;
-        let removed = remove_marks(&self.client, self.name, untaint, unlabel).await;
-        removed
-            .with_context(|| format!("failed to remove the taints and labels of the Node {}", self.name))?;
-        eprintln!("d7y: removed the warm-up taints and labels from the Node {}", self.name);
+    pub async fn remove(&self, client: &Client, node: &str) -> Result<()> {
+        let removed = remove_marks(client, node, &self.untaint, &self.unlabel).await;
+        removed.with_context(|| format!("failed to remove the taints and labels of the Node {node}"))?;
+        eprintln!("d7y: removed the warm-up taints and labels from the Node {node}");
         Ok(())
     }
 }

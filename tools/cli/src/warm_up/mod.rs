@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use d7y_command::exit::OVERDUE;
 use d7y_manager_client::Asking;
 use d7y_origin::image::Platform;
@@ -60,8 +60,8 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
             return Ok(code);
         }
     }
-    if let Some(node) = node {
-        node.release().await?;
+    if let Some((name, client)) = node {
+        args.marks.remove(&client, name).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -104,15 +104,10 @@ impl Attempt {
         loop {
             let images = match client.warm_up(request.clone()).await {
                 Ok(report) => report.into_inner().images,
-                Err(status) => match status.code() {
-                    Code::Unimplemented => return Ok(Err(anyhow!("the manager is too old; upgrade it"))),
-                    Code::PermissionDenied | Code::InvalidArgument => {
-                        return Ok(
-                            Err(anyhow!("{}", status.message())).context("the manager refused the request")
-                        );
-                    }
-                    _ => bail!("{}", status.message()),
-                },
+                Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
+                    return Ok(Err(anyhow!("the manager refused the request: {}", status.message())));
+                }
+                Err(status) => bail!("{}", status.message()),
             };
             for image in &images {
                 let word = match image.state() {

@@ -102,7 +102,7 @@ fn select<'a>(starts: &'a [StartView], args: &Args, names: &Names) -> Result<Vec
     if let Some(name) = &args.name {
         wanted.retain(|start| is_container(start, name, names));
         if wanted.is_empty() {
-            wanted.extend(starts.iter().filter(|start| image(start, names).is_meant_by(name)));
+            wanted.extend(starts.iter().filter(|it| names.image(&it.image, &it.manifest).is_meant_by(name)));
         }
         if wanted.is_empty() {
             let known: Vec<_> = starts.iter().map(|start| title(start, names)).collect();
@@ -132,17 +132,13 @@ fn is_container(start: &StartView, name: &str, names: &Names) -> bool {
         || (!known.is_empty() && known.join("/") == name)
 }
 
-fn image<'a>(start: &'a StartView, names: &'a Names) -> Known<'a> {
-    Known { reference: &start.image, manifest: &start.manifest, tags: names.tags(&start.manifest) }
-}
-
 /// The container and its image.
 fn title(start: &StartView, names: &Names) -> String {
     let container = match names.of_container(own_key(start)) {
         [] => start.container.clone(),
         known => known.join("/"),
     };
-    format!("{container} ({})", image(start, names).shown())
+    format!("{container} ({})", names.image(&start.image, &start.manifest).shown())
 }
 
 /// The snapshot's key without containerd's namespace and number.

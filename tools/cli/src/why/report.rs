@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d7y_command::table::{aligned, amount, counted, short};
+use d7y_command::table::{amount, counted, left_aligned, short};
 use d7y_snapshotter::report::why::{ReadsView, StartView, StepView, WaitView};
 
 const LIMIT: &str = "These times end at the mount, or at the last read that waited for data. The whole start may be much longer: d7y cannot see when the application is ready.";
@@ -100,7 +100,7 @@ fn step_table(steps: &[StepView], zero: f64) -> String {
         };
         [duration(step.at_ms - zero), duration(step.took_ms), step.what.clone(), layer, detail.to_owned()]
     };
-    table(["AT", "TOOK", "STEP", "LAYER", "DETAIL"], shown.into_iter().map(row))
+    left_aligned(["AT", "TOOK", "STEP", "LAYER", "DETAIL"], shown.into_iter().map(row))
 }
 
 fn reads(reads: &ReadsView, zero: f64) -> String {
@@ -129,13 +129,9 @@ fn reads(reads: &ReadsView, zero: f64) -> String {
         counted(reads.missed as usize, "read"),
         duration(reads.waited_ms),
         reads.failed,
-        table(["SOURCE", "READS", "SIZE", "WAITED"], sources),
-        table(["AT", "TOOK", "FILE", "SIZE", "SOURCE", "REQUEST"], reads.slowest.iter().map(wait))
+        left_aligned(["SOURCE", "READS", "SIZE", "WAITED"], sources),
+        left_aligned(["AT", "TOOK", "FILE", "SIZE", "SOURCE", "REQUEST"], reads.slowest.iter().map(wait))
     )
-}
-
-fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    aligned(&std::iter::once(head.map(str::to_owned)).chain(rows).collect::<Vec<_>>(), N)
 }
 
 fn duration(ms: f64) -> String {
