@@ -51,15 +51,6 @@ pub enum Role {
     Seed,
 }
 
-impl From<Role> for d7y_types::Role {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Node => Self::Node,
-            Role::Seed => Self::Seed,
-        }
-    }
-}
-
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Config {
@@ -364,7 +355,8 @@ impl Validate for Config {
         faults.extend(self.proxy.validate().into_iter().map(|fault| fault.within("proxy")));
         faults.extend(self.hub.validate().into_iter().map(|fault| fault.within("hub")));
         faults.extend(self.s3.validate().into_iter().map(|fault| fault.within("s3")));
-        faults.extend(self.access.validate().into_iter().map(|fault| fault.within("access")));
+        let fits = (1..=100 * 366 * 24 * 3600).contains(&self.access.proof_lifetime.get().as_secs());
+        faults.extend(fault_if(!fits, "access.proofLifetime", "must be between 1s and 100years"));
         faults.extend(self.rates.validate().into_iter().map(|fault| fault.within("rates")));
         faults.extend(self.applications.validate());
         let schedulers = self.scheduler.addresses().map(|address| ("scheduler.address", address));
@@ -403,13 +395,6 @@ impl Validate for Config {
         let problem = "must be at least 1s; to disable the scrub, set store.scrub.rate to 0";
         faults.extend(fault_if(is_short, "store.scrub.interval", problem));
         faults
-    }
-}
-
-impl Validate for AccessConfig {
-    fn validate(&self) -> Vec<Fault> {
-        let fits = (1..=100 * 366 * 24 * 3600).contains(&self.proof_lifetime.get().as_secs());
-        Vec::from_iter(fault_if(!fits, "proofLifetime", "must be between 1s and 100years"))
     }
 }
 

@@ -11,13 +11,13 @@ pub fn trace(body: &[u8]) {
 /// A path, and in the next line a `Range`.
 pub fn asked_of_mirror(text: &str) {
     let (path, range) = text.split_once('\n').unwrap_or((text, ""));
-    mirror::exercise(path, range);
+    mirror::testing::exercise(path, range);
 }
 
 /// A request's target, and in each further line a header.
 pub fn asked_of_proxy(text: &str) {
     if let Some((uri, headers)) = request(text) {
-        proxy::exercise(&uri, headers);
+        proxy::testing::exercise(&uri, headers);
     }
 }
 
@@ -25,7 +25,7 @@ pub fn asked_of_proxy(text: &str) {
 pub async fn asked_of_s3(text: &str) {
     let (head, body) = text.split_once("\n\n").unwrap_or((text, ""));
     if let Some((uri, headers)) = request(head) {
-        s3::exercise(&uri, headers, body.into()).await;
+        s3::testing::exercise(&uri, headers, body.into()).await;
     }
 }
 

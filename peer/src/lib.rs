@@ -19,7 +19,6 @@ mod front;
 pub mod fuzzing;
 mod jobs;
 mod overview;
-mod profile;
 mod program;
 mod reloadable;
 mod services;

@@ -15,7 +15,6 @@ pub struct Reloadable {
     /// A handle to a started peer does not keep it alive.
     services: Weak<Services>,
     store: Weak<Store>,
-    is_node: bool,
     pub scrub: watch::Sender<ScrubConfig>,
     pub shedding: watch::Sender<Duration>,
 }
@@ -27,7 +26,6 @@ impl Reloadable {
         Self {
             services: Arc::downgrade(services),
             store: Arc::downgrade(store),
-            is_node: config.role == Role::Node,
             scrub: watch::Sender::new(config.store.scrub.clone()),
             shedding: watch::Sender::new(config.shedding.delay.get()),
         }
@@ -36,7 +34,7 @@ impl Reloadable {
     pub async fn take_over(&self, config: &Config) {
         let Some((services, store)) = self.services.upgrade().zip(self.store.upgrade()) else { return };
         set_shares(&services, &store, config);
-        let (asked, is_node) = (config.store.clone(), self.is_node);
+        let (asked, is_node) = (config.store.clone(), services.config.role == Role::Node);
         // The file system may take its time to say how large it is.
         let set = tokio::task::spawn_blocking(move || {
             store.budget().set_limit(asked.limit_bytes());

@@ -21,7 +21,6 @@ use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
 use crate::care::{erofs_cache, load, memory, reboot, written};
-use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::cluster::gossip::Gossip;
 use crate::cluster::gossip::metrics::GossipMetrics;
@@ -109,9 +108,8 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let Sockets { transfer, local, users, observability, doors, gossip } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
     let identity = identity(&config)?;
-    let peer_id = identity.name().clone();
     let (mut registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
-    let (health, store) = (Health::new(), open_store(&config).await?);
+    let store = open_store(&config).await?;
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
@@ -119,14 +117,14 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let (cluster, control) =
         (Arc::new(Cluster::new(peer_metrics.clone())), Control::new(&config, &identity, address));
     let public_key = trust.public_key_hex();
-    tracing::info!(peer = %peer_id, transfer = %address, public_key, "peer starts");
+    tracing::info!(peer = %identity.name(), transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
     let parts = EngineParts {
         config: engine_config(&config),
-        identity: identity.clone(),
+        identity,
         trust,
-        origin: origin.clone(),
+        origin,
         cluster,
         seeds: control.seeds.clone(),
         metrics: peer_metrics.clone(),
@@ -151,57 +149,44 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         known: control.known(),
         seeds: control.seeds.clone(),
     };
-    let servers = doors.open(&config, &services)?;
-    let views = status::views(&config, &peer_id, &services, gossip.as_ref().map(Gossip::view));
-    let traces = services.engine.traces.clone();
+    let servers = doors.open(&services)?;
+    let views = status::views(services.clone(), gossip.as_ref().map(Gossip::view));
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
 
     tasks.supervise("fetch loop", fetch_loop);
-    tasks.supervise("snapshotter", crate::cluster::report::watch_snapshotter(&config, &services));
+    tasks.supervise("snapshotter", crate::cluster::report::watch_snapshotter(services.clone()));
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
-    let observed = Observed::new(&config, &services, &health);
-    let orders = control.begin(&config, &identity, observed.clone(), gossip).await;
-    let preheater = Preheater::new(observed, &store, &config.manager.address, &identity);
-    tasks.supervise("preheater", preheater.run(orders));
-    start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
-    tasks.supervise("store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
-    serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
+    let orders = control.begin(&services, gossip).await;
+    tasks.supervise("preheater", Preheater::new(services.clone(), store.clone()).run(orders));
+    start_maintenance(&services, &store, &running.reloadable);
+    tasks.supervise("store watch", watch(services.clone(), store));
+    serve_peers(transfer, &services);
     servers.into_iter().for_each(|serving| tasks.supervise("HTTP endpoint", serving));
     let fd_store = Arc::new(FdStore::new(inherited::take(), peer_metrics));
     tasks.supervise("statfs", fd_store.clone().answer_statfs());
-    let closing = tasks.shutdown().closing();
-    let service = LocalService { peer_id, services, traces, logins, fd_store, spans, closing };
-    serve_node(&tasks, local, users, service);
+    if let Some(users) = users {
+        serve_socket(&tasks, users, UserService(services.clone()));
+    }
+    serve_socket(&tasks, local, LocalService { services: services.clone(), logins, fd_store, spans });
     // Last: who asks whether the peer is healthy wants to use it.
-    metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
+    metrics::serve_views(&tasks, observability, Arc::new(registry), services.health.clone(), views);
     Ok(running)
 }
 
-fn start_maintenance(
-    tasks: &Tasks,
-    config: &Config,
-    services: &Arc<Services>,
-    store: &Arc<Store>,
-    reloadable: &Reloadable,
-) {
+fn start_maintenance(services: &Arc<Services>, store: &Arc<Store>, reloadable: &Reloadable) {
+    let Services { engine, tasks, .. } = &**services;
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
-    tasks.supervise(
-        "inventory",
-        services.engine.cache.clone().keep_inventory(services.engine.documents.clone()),
-    );
-    tasks.supervise("completion", services.engine.completer.clone().run());
-    tasks.supervise("proofs", services.engine.access.clone().keep_proofs());
+    tasks.supervise("inventory", engine.cache.clone().keep_inventory(engine.documents.clone()));
+    tasks.supervise("completion", engine.completer.clone().run());
+    tasks.supervise("proofs", engine.access.clone().keep_proofs());
     tasks.supervise("dedup", crate::care::dedup::run(services.clone(), store.clone()));
     tasks.supervise("verify images", reboot::verify_images(services.clone(), store.clone()));
     tasks.supervise("scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
     tasks.supervise("write buffer", memory::follow_memory(services.clone(), store.clone()));
     tasks.supervise("load", load::watch(services.clone(), shedding));
     tasks.supervise("written", written::watch(services.clone(), store.clone()));
-    tasks.supervise(
-        "erofs cache",
-        erofs_cache::keep(services.clone(), store.clone(), config.erofs_cache.clone()),
-    );
+    tasks.supervise("erofs cache", erofs_cache::keep(services.clone(), store.clone()));
 }
 
 /// The steps of [`start`] that can fail, without writing: the peer's part of `--check-config`.
@@ -285,25 +270,13 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
     Ok(Sockets { transfer, local, users, observability, doors, gossip })
 }
 
-fn serve_peers(
-    tasks: &Tasks,
-    listener: TcpListener,
-    identity: Identity,
-    services: &Services,
-    kernel_tls: bool,
-) {
-    let stop = tasks.shutdown().server_stop();
+fn serve_peers(listener: TcpListener, services: &Services) {
+    let Services { config, identity, engine, tasks, .. } = services;
+    let (stop, kernel_tls) = (tasks.shutdown().server_stop(), config.transfer.kernel_tls);
     let (upload, memory) = (services.rates.upload.clone(), services.origin.memory().clone());
     let limits = ServerLimits { upload, memory, kernel_tls, ..ServerLimits::default() };
-    let serving = d7y_transfer::serve(listener, identity, services.engine.uploads.clone(), limits, stop);
+    let serving = d7y_transfer::serve(listener, identity.clone(), engine.uploads.clone(), limits, stop);
     tasks.run("transfer server", OnEnd::Fatal, serving);
-}
-
-fn serve_node(tasks: &Tasks, local: UnixListener, users: Option<UnixListener>, service: LocalService) {
-    if let Some(users) = users {
-        serve_socket(tasks, users, UserService(service.services.clone()));
-    }
-    serve_socket(tasks, local, service);
 }
 
 fn serve_socket(tasks: &Tasks, listener: UnixListener, service: impl d7y_peer_client::Handler) {
@@ -355,11 +328,8 @@ async fn open_store(config: &Config) -> anyhow::Result<Arc<Store>> {
         let options = StoreOptions { directory: wanted.directory, limit_bytes, devices };
         let store = Store::open(options).map_err(store_obstacle)?;
         store.budget().spare_images(spares_images);
-        store.budget().keep_free(wanted.keep_free_percent.unwrap_or(if devices {
-            KEEP_FREE_PERCENT
-        } else {
-            0
-        }));
+        let usual_percent = if devices { KEEP_FREE_PERCENT } else { 0 };
+        store.budget().keep_free(wanted.keep_free_percent.unwrap_or(usual_percent));
         anyhow::Ok(store)
     });
     Ok(Arc::new(opened.await??))
@@ -390,7 +360,8 @@ fn engine_config(config: &Config) -> EngineConfig {
 }
 
 /// Raises one clear alarm while chunks cannot be kept, and takes it back; keeps the metrics of store and origins true.
-async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, health: Health) {
+async fn watch(services: Arc<Services>, store: Arc<Store>) {
+    let Services { origin, metrics, health, .. } = &*services;
     let mut refused_before = 0;
     let mut alarm: Option<Instant> = None;
     let mut lost = false;
@@ -402,7 +373,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
         }
         metrics.kept(&store.usage());
         metrics.asked_of_origins(&origin.stats(), origin.budgets().waited());
-        lost = look_at_directories(&store, &health, lost).await;
+        lost = look_at_directories(&store, health, lost).await;
         let refused = metrics.store_full.get();
         // A disk that takes nothing is another matter than one without room.
         let full = !store.budget().only_preheats_lacked_room() && refused > refused_before && !lost;

@@ -64,9 +64,11 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         // After a failure readers still find the chunks where they are.
         next.last_turn = next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS));
         if take(&store, &layer, next.last_turn.clone()).await {
-            match next.left.is_empty() {
-                true => finish(&services, layer).await,
-                false => line.push_back(next),
+            if next.left.is_empty() {
+                tracing::debug!(layer = %layer.digest(), bytes = layer.reused_bytes(), "reused chunks from other layers");
+                downloader.duplicates_taken(layer).await;
+            } else {
+                line.push_back(next);
             }
         }
         tokio::time::sleep(began.elapsed()).await;
@@ -86,9 +88,4 @@ async fn take(store: &Arc<Store>, layer: &Arc<Layer>, numbers: Vec<u32>) -> bool
             false
         }
     }
-}
-
-async fn finish(services: &Services, layer: Arc<Layer>) {
-    tracing::debug!(layer = %layer.digest(), bytes = layer.reused_bytes(), "reused chunks from other layers");
-    services.engine.downloader.duplicates_taken(layer).await;
 }

@@ -22,10 +22,8 @@ use d7y_image::{Codec, ImageUuid, layer_tree, open_unchanged, write_image_head};
 use d7y_peer_engine::cache::CHECK_STORE_EVERY;
 use d7y_store::{Layer, Store, free_bytes};
 use d7y_types::Sha256Digest;
-use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
-use crate::config::ErofsCacheConfig;
 use crate::services::Services;
 use d7y_peer_engine::is_named_by_diff_id;
 
@@ -42,14 +40,16 @@ const UNFINISHED: &str = "new";
 const EMPTY_TAR: [u8; 1024] = [0; 1024];
 
 /// Never ends.
-pub async fn keep(services: Arc<Services>, store: Arc<Store>, config: ErofsCacheConfig) {
-    let Some(containerd) = config.containerd else { return std::future::pending().await };
+pub async fn keep(services: Arc<Services>, store: Arc<Store>) {
+    let Some(containerd) = &services.config.erofs_cache.containerd else {
+        return std::future::pending().await;
+    };
     let directory = store.directory().join("erofs/sha256");
     let (mut tended, mut due) = (BTreeSet::new(), Instant::now());
     loop {
         let Candidates { state, names, whole } = Candidates::of(&store);
         if state != tended || Instant::now() >= due {
-            let hidden = match sweep(&directory, names, &containerd).await {
+            let hidden = match sweep(&directory, names, containerd).await {
                 Ok(hidden) => {
                     add_all(&services, &store, &directory, whole).await;
                     hidden
@@ -150,7 +150,7 @@ fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
 /// True for a tar whose diff id may be that of a native EROFS layer, which its entry would hide. Such a layer begins with 1024 zeros, so anybody
 /// can push it as a tar of nothing but the root. Tar headers in their place change the diff id: only who makes a layer can put them there.
 fn may_be_erofs(nodes: usize, diff_id: Sha256Digest) -> bool {
-    nodes == 1 && diff_id != Sha256Digest(Sha256::digest(EMPTY_TAR).into())
+    nodes == 1 && diff_id != Sha256Digest::of(&EMPTY_TAR)
 }
 
 /// Takes each file that is no entry of one of these diff ids a step further. Says how many are hidden now.

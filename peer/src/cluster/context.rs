@@ -2,20 +2,18 @@
 
 use std::sync::Arc;
 
-use d7y_identity::Identity;
 use d7y_origin::BudgetTurns;
 use d7y_peer_core::Event;
 use d7y_peer_engine::cluster::Cluster;
 use d7y_proto::scheduler::{Announce, EndPreheat, PeerMessage, Preheat, PullGrant, Query};
 use tokio::sync::{Notify, mpsc};
 
-use super::report::Observed;
 use super::roster::Roster;
+use crate::services::Services;
 
 pub(super) struct Context {
-    pub identity: Identity,
+    pub services: Arc<Services>,
     pub cluster: Arc<Cluster>,
-    pub observed: Observed,
     pub inspected: Notify,
     pub announce: Announce,
     pub ask_manager: Arc<Notify>,
@@ -38,11 +36,11 @@ pub enum Order {
 
 impl Context {
     pub fn budgets(&self) -> &BudgetTurns {
-        self.observed.services.origin.budgets()
+        self.services.origin.budgets()
     }
 
     pub async fn tell(&self, event: Event) {
-        self.observed.services.engine.downloader.fetcher().feed(event).await;
+        self.services.engine.downloader.fetcher().feed(event).await;
     }
 
     pub async fn order(&self, order: Order) {

@@ -14,11 +14,11 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::cluster::context::{Context, Order};
 use crate::cluster::gossip::Gossip;
 use crate::cluster::gossip::metrics::GossipMetrics;
-use crate::cluster::report::Observed;
 use crate::cluster::roster::Roster;
 use crate::cluster::session;
 use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
+use crate::services::Services;
 use d7y_peer_engine::cluster::seeds::SeedBook;
 
 /// Orders that wait.
@@ -49,17 +49,15 @@ impl Control {
     /// From now on scheduler and manager are spoken with; returns what they order.
     pub async fn begin(
         self,
-        config: &Config,
-        identity: &Identity,
-        observed: Observed,
+        services: &Arc<Services>,
         gossip: Option<(Gossip, GossipMetrics)>,
     ) -> mpsc::Receiver<Order> {
-        let (services, schedulers) = (observed.services.clone(), config.scheduler.clone());
-        let (tasks, discovered, is_gossip) = (&services.tasks, self.known(), gossip.is_some());
+        let Services { config, identity, tasks, .. } = &**services;
+        let discovered = self.known();
         let (ask_manager, (send_orders, orders)) = (Arc::new(Notify::new()), mpsc::channel(ORDER_QUEUE));
         // A client may ask before the first session is up. Its opening must wait for that and not read the origin.
         // A manager that has yet to name a scheduler is not waited for.
-        let is_awaited = is_gossip || !schedulers.address.is_empty();
+        let is_awaited = gossip.is_some() || !config.scheduler.address.is_empty();
         if is_awaited {
             services.engine.downloader.fetcher().feed(Event::Session(SessionState::Begun)).await;
         }
@@ -79,9 +77,8 @@ impl Control {
         tasks.supervise("seeds", self.seeds.learn());
         if is_awaited || config.manager.is_set() {
             let context = Context {
-                identity: identity.clone(),
+                services: services.clone(),
                 cluster: services.cluster.clone(),
-                observed,
                 inspected: Notify::new(),
                 announce: self.announce,
                 ask_manager,
@@ -90,7 +87,7 @@ impl Control {
             };
             let closing = tasks.shutdown().closing();
             tasks.supervise("scheduler session", async move {
-                let sessions = session::run(&context, &schedulers, discovered, is_gossip);
+                let sessions = session::run(&context, discovered, is_awaited);
                 closing.run_until_cancelled(sessions).await;
                 // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.
                 context.cluster.end_session();

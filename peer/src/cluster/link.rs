@@ -22,6 +22,7 @@ use tonic::metadata::MetadataValue;
 
 use super::context::{Context, Order};
 use super::plan::{is_oversized, plan_of};
+use super::report;
 use super::roster::{LinkState, Phase};
 
 /// Messages to the scheduler between the topics and the socket.
@@ -129,14 +130,14 @@ impl<'a> SchedulerLink<'a> {
     }
 
     async fn speak(&self) -> Result<(), SessionError> {
-        let Context { identity, roster, cluster, announce, .. } = self.context;
+        let Context { services, roster, cluster, announce, .. } = self.context;
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", self.address))
             .map_err(|error| SessionError::Lost(chain(&error)))?
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(RESPONSE_TIMEOUT)
             .http2_keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(PING_TIMEOUT);
-        let channel = d7y_identity::channel(&endpoint, identity, Component::Scheduler).await;
+        let channel = d7y_identity::channel(&endpoint, &services.identity, Component::Scheduler).await;
         let channel = channel.map_err(|error| SessionError::Lost(chain(&error)))?;
         roster.update(self.number, |link| link.phase = Phase::Connected);
         let (send, outbound) = mpsc::channel(OUTBOUND_QUEUE);
@@ -189,11 +190,11 @@ struct OpenSession<'a> {
 
 impl OpenSession<'_> {
     async fn say(&self) {
-        let Context { cluster, observed, .. } = self.link.context;
+        let Context { cluster, services, .. } = self.link.context;
         while let Some(message) = cluster.next_to_say(self.id).await {
             let message = match message {
                 peer_message::Message::Heartbeat(mut heartbeat) => {
-                    heartbeat.vitals = Some(observed.vitals());
+                    heartbeat.vitals = Some(report::vitals(services));
                     match cluster.is_counted_elsewhere(self.id) {
                         true => peer_message::Message::SecondaryHeartbeat(heartbeat),
                         false => peer_message::Message::Heartbeat(heartbeat),
@@ -255,8 +256,8 @@ impl OpenSession<'_> {
                     digest_from_wire(&assignment.task).ok().filter(|task| cluster.is_owner(self.id, task))
                 {
                     let zone = assignment.zoning.as_ref().map(|zoning| zoning.zone.clone());
-                    context.observed.services.overview.set_assigned_zone(zone);
-                    let plan = plan_of(assignment, context.identity.name());
+                    context.services.overview.set_assigned_zone(zone);
+                    let plan = plan_of(assignment, context.services.identity.name());
                     context.tell(Event::Task(task, TaskEvent::Assigned(plan))).await;
                 }
             }

@@ -13,4 +13,3 @@ mod router;
 mod session;
 
 pub use context::Order;
-pub use report::Observed;

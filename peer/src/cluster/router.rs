@@ -56,7 +56,7 @@ impl<'a> Router<'a> {
 
     async fn apply(&mut self, links: &[LinkState]) {
         let entries = links.iter().map(|link| (link.entry.as_str(), link.candidate().is_some()));
-        self.context.observed.services.overview.count_schedulers(entries);
+        self.context.services.overview.count_schedulers(entries);
         let state = self.next_state(links);
         if state == SessionState::Heard {
             // The core drops its plans when a session begins, so it must hear of that before any assignment.

@@ -18,8 +18,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::addresses::{self, SchedulerList};
 use super::context::Context;
 use super::link::SchedulerLink;
+use super::report::report;
 use super::router::Router;
-use crate::config::SchedulerConfig;
 
 /// The shortest interval between reports, however many users look at this peer.
 const REPORT_PAUSE: Duration = Duration::from_millis(500);
@@ -36,14 +36,10 @@ struct Running {
 }
 
 /// Keeps the sessions up for as long as the peer runs. The `configured` schedulers come before those of the manager or of gossip.
-pub(super) async fn run(
-    context: &Context,
-    configured: &SchedulerConfig,
-    discovered: watch::Receiver<Discovered>,
-    is_gossip: bool,
-) {
+pub(super) async fn run(context: &Context, discovered: watch::Receiver<Discovered>, is_awaited: bool) {
     let (list, listed) = watch::channel(SchedulerList::default());
-    let is_awaited = is_gossip || !configured.address.is_empty();
+    let config = &context.services.config;
+    let (configured, is_gossip) = (&config.scheduler, config.gossip.is_enabled());
     tokio::join!(
         Router::new(context, is_awaited).run(context.roster.links.subscribe()),
         addresses::follow(configured, discovered, &context.roster.lost, &list),
@@ -101,7 +97,7 @@ async fn send_reports(context: &Context) {
     loop {
         context.inspected.notified().await;
         let inspectors = std::mem::take(&mut *context.roster.inspectors.lock());
-        let report = context.observed.report().await.encode_to_vec();
+        let report = report(&context.services).await.encode_to_vec();
         for send in inspectors.values().filter_map(mpsc::WeakSender::upgrade) {
             let message = PeerMessage { message: Some(peer_message::Message::Report(report.clone())) };
             // A stalled session must not keep the report from the others.

@@ -10,7 +10,6 @@ use d7y_proto::manager::Whereabouts;
 
 use super::{Config, Role};
 use crate::daemon::DAEMON;
-use crate::profile::Profile;
 
 impl Config {
     /// `peerId`, or else the host's name.
@@ -20,15 +19,6 @@ impl Config {
         }
         let name = nix::unistd::gethostname().context("cannot read the host's name; set peerId")?;
         Ok(name.to_string_lossy().into_owned())
-    }
-
-    pub(crate) fn profile(&self) -> Profile {
-        Profile {
-            role: self.role.into(),
-            labels: self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
-            has_mirror: self.mirror.listen.is_some(),
-            has_erofs_cache: self.erofs_cache.containerd.is_some(),
-        }
     }
 
     /// The identity that this peer shows to others: under `name`, unless its certificate has another.

@@ -73,11 +73,8 @@ impl Listeners {
     }
 
     /// The work of each, which never ends.
-    pub fn open(
-        self,
-        config: &Config,
-        services: &Arc<Services>,
-    ) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
+    pub fn open(self, services: &Arc<Services>) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
+        let Services { config, tasks, .. } = &**services;
         let forwarder =
             config.proxy.listen.or(config.hub.listen).map(|_| services.origin.guarded_forwarder());
         let gateway = forwarder
@@ -88,8 +85,7 @@ impl Listeners {
         for (address, listener) in self.0 {
             let gateway_at = |listen| gateway.clone().filter(|_| listen == Some(address));
             let proxy = gateway_at(config.proxy.listen).map(|gateway| Proxy::new(gateway, config));
-            let hub = gateway_at(config.hub.listen)
-                .map(|gateway| HubEndpoint::new(gateway, &config.hub, config.access.proof_lifetime.get()));
+            let hub = gateway_at(config.hub.listen).map(|gateway| HubEndpoint::new(gateway, &config.hub));
             let mirror = (config.mirror.listen == Some(address))
                 .then(|| Mirror::new(services.clone(), config.mirror.clone()));
             let s3 = (config.s3.listen == Some(address))
@@ -98,11 +94,7 @@ impl Listeners {
             let port = listener.local_addr().ok().map(|bound| bound.port());
             let doors =
                 Doors { port, mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
-            serving.push(Arc::new(doors).serve(
-                listener,
-                services.tasks.clone(),
-                config.proxy.tunnel_idle.get(),
-            ));
+            serving.push(Arc::new(doors).serve(listener, tasks.clone(), config.proxy.tunnel_idle.get()));
         }
         Ok(serving)
     }

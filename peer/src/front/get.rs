@@ -27,9 +27,10 @@ use d7y_store::Layer;
 use d7y_types::{ByteRange, OpenFailure, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::task::spawn_blocking;
 
 use self::resolve::Resolved;
-use crate::front::answers::{invalid, refuse};
+use crate::front::answers::{Answered, RequestError, failed, invalid};
 use crate::front::tasks;
 use crate::services::Services;
 
@@ -42,26 +43,21 @@ const NEAR_END_BYTES: u64 = 1 << 30;
 /// As many as fit into an answer.
 const MAX_HASHES: usize = 400_000;
 
-pub async fn get(services: &Arc<Services>, wanted: GetFile, requester: Requester) -> Answer {
+pub async fn get(services: &Arc<Services>, wanted: GetFile, requester: Requester) -> Answered {
     if !wanted.task.is_empty() {
         return export(services, &wanted).await;
     }
     let options = GetFile { file: None, headers: Vec::new(), task: String::new(), ..wanted };
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
     let asked = wanted.file.clone().filter(|_| wanted.reports_progress);
-    let resolved = match resolve(services, wanted, requester).await {
-        Ok(resolved) => resolved,
-        Err(failure) => return refuse(&failure),
-    };
+    let resolved = resolve(services, wanted, requester).await?;
     let (next_request, is_one_off) = (Some(resolved.next_request()), resolved.is_one_off());
     let (Resolved { file, access, is_stale: stale, notice, .. }, files) = (resolved, &services.engine.files);
-    if let Err(failure) = files.admit(&file) {
-        return refuse(&failure);
-    }
+    files.admit(&file)?;
     let (task, bytes_total) = (file.task(), file.version.bytes.unwrap_or_default());
     let is_here = files.is_here(task);
     if options.only_here && !is_here {
-        return Answer::failure(Reason::NotFound, "the file is not on this node");
+        return Err(failed(Reason::NotFound, "the file is not on this node"));
     }
     let (priority, rate) = (priority(options.priority()), NonZeroU64::new(options.rate));
     // A caller that is told to name the file differently sends a new request.
@@ -77,7 +73,7 @@ pub async fn get(services: &Arc<Services>, wanted: GetFile, requester: Requester
         interval: if continues { interval.max(SHORTEST_INTERVAL) } else { interval },
         options: GetFile { reports_progress: continues, ..options },
     };
-    reports.next().await
+    Ok(reports.next().await)
 }
 
 /// The answers to one request for a whole file.
@@ -101,14 +97,15 @@ impl Reports {
     /// Waits for the file until the next report is due.
     fn next(mut self) -> BoxFuture<'static, Answer> {
         async move {
-            match self.download.wait(self.interval).await {
-                Ok(Some(whole)) => blocking(move || self.last(&whole)).await,
-                Ok(None) => blocking(move || Ok(self.so_far())).await,
+            let report = match self.download.wait(self.interval).await {
+                Ok(Some(whole)) => spawn_blocking(move || self.last(&whole)).await,
+                Ok(None) => spawn_blocking(move || Ok(self.so_far())).await,
                 Err(failure) if failure.is_rate_limited && self.options.reports_rate_limit => {
-                    Answer::failure(Reason::RateLimited, failure.message)
+                    return Answer::failure(Reason::RateLimited, failure.message);
                 }
-                Err(failure) => refuse(&failure),
-            }
+                Err(failure) => return RequestError::from(failure).into(),
+            };
+            report.map_err(RequestError::from).flatten().unwrap_or_else(Answer::from)
         }
         .boxed()
     }
@@ -134,7 +131,7 @@ impl Reports {
     }
 
     /// Blocks.
-    fn last(self, whole: &Arc<Layer>) -> Result<Answer, OpenFailure> {
+    fn last(self, whole: &Arc<Layer>) -> Answered {
         // Of an empty file there is nothing to share.
         let progress = self.progress(whole.content_bytes() > 0);
         let (send_from, is_ahead) =
@@ -167,42 +164,27 @@ impl Reports {
 }
 
 /// A file that is whole here, by its id. Its origin is not asked, so it has to be one for which that would ask no login.
-async fn export(services: &Services, wanted: &GetFile) -> Answer {
-    let task = match tasks::stored(services, &wanted.task).await {
-        Ok(task) => task,
-        Err(refusal) => return refusal,
-    };
+async fn export(services: &Services, wanted: &GetFile) -> Answered {
+    let task = tasks::stored(services, &wanted.task).await?;
     if !task.reference().is_verbatim() {
-        return invalid("this ID names an unpacked layer, not a file; pull its image");
+        return Err(invalid("this ID names an unpacked layer, not a file; pull its image"));
     }
-    if let Err(failure) = services.engine.files.check_export(&task).await {
-        return refuse(&failure);
-    }
+    services.engine.files.check_export(&task).await?;
     let send_from = wanted.send_from;
-    blocking(move || give(&task, done(&task, &[], FileProgress::default()), send_from)).await
+    spawn_blocking(move || give(&task, done(&task, &[], FileProgress::default()), send_from)).await?
 }
 
 /// The answer of a whole file: with its descriptor, or with some of its bytes. Blocks.
-fn give(task: &Layer, progress: FileProgress, send_from: Option<u64>) -> Result<Answer, OpenFailure> {
-    let failed = |error: std::io::Error| OpenFailure::internal(&error);
-    let Some(from) = send_from else {
-        return Ok(answer_with(progress, Some(task.open_device().map_err(failed)?)));
-    };
+fn give(task: &Layer, progress: FileProgress, send_from: Option<u64>) -> Answered {
+    let Some(from) = send_from else { return Ok(answer_with(progress, Some(task.open_device()?))) };
     let from = from.min(task.content_bytes());
     let mut sent = vec![0; (task.content_bytes() - from).min(SENT_BYTES) as usize];
-    task.read_device(&mut sent, from).map_err(failed)?;
+    task.read_device(&mut sent, from)?;
     Ok(answer_with(FileProgress { sent, ..progress }, None))
 }
 
 fn answer_with(progress: FileProgress, device: Option<File>) -> Answer {
     Answer { descriptor: device.map(Into::into), ..Answer::of(response::Kind::FileProgress(progress.into())) }
-}
-
-async fn blocking(answer: impl FnOnce() -> Result<Answer, OpenFailure> + Send + 'static) -> Answer {
-    let answer = tokio::task::spawn_blocking(answer).await;
-    answer
-        .unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
-        .unwrap_or_else(|failure| refuse(&failure))
 }
 
 /// The progress of a whole file, with the hashes of these pieces.
@@ -225,30 +207,25 @@ pub async fn read(
     services: &Arc<Services>,
     ReadFile { wanted, offset, length, waits_far_ahead, is_saved, waits_for_digest }: ReadFile,
     requester: Requester,
-) -> Answer {
+) -> Answered {
     if length > SENT_BYTES {
-        return invalid("the requested byte range is too long");
+        return Err(invalid("the requested byte range is too long"));
     }
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
-    let Resolved { file, access, .. } = match resolve(services, wanted, requester).await {
-        Ok(resolved) => resolved,
-        Err(failure) => return refuse(&failure),
-    };
+    let Resolved { file, access, .. } = resolve(services, wanted, requester).await?;
     if requester == Requester::User && user::needs_proof(&file.clone().into()) {
-        return Answer::failure(
-            Reason::Unavailable,
-            "without root this file cannot be read in ranges, because the proof of access needs the whole file",
-        );
+        let problem = "without root this file cannot be read in ranges, because the proof of access needs the whole file";
+        return Err(failed(Reason::Unavailable, problem));
     }
     if !file.has_origin() {
-        return invalid(
-            "an imported file cannot be read in ranges, because its digest covers only the whole file",
-        );
+        let problem =
+            "an imported file cannot be read in ranges, because its digest covers only the whole file";
+        return Err(invalid(problem));
     }
     if length == 0 || offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size)
     {
-        return invalid("the range lies outside the file");
+        return Err(invalid("the range lies outside the file"));
     }
     let far = if waits_far_ahead { Far::Wait } else { Far::Say };
     let wanted = WantedRange {
@@ -259,26 +236,24 @@ pub async fn read(
         waits_for_digest,
     };
     let with = move |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
-    match services.engine.files.find(file, access, wanted).await {
+    match services.engine.files.find(file, access, wanted).await? {
         // This descriptor is open for writing.
-        Ok(Found::In(device)) if requester == Requester::User => {
-            blocking(move || {
+        Found::In(device) if requester == Requester::User => {
+            let read = move || -> Answered {
                 let mut bytes = Buffer::new(length as usize);
-                device.read_exact_at(&mut bytes, offset).map_err(|error| OpenFailure::internal(&error))?;
+                device.read_exact_at(&mut bytes, offset)?;
                 Ok(with(bytes.freeze()))
-            })
-            .await
+            };
+            spawn_blocking(read).await?
         }
-        Ok(Found::In(device)) => match device.try_clone() {
-            Ok(device) => Answer { descriptor: Some(device.into()), ..with(Bytes::new()) },
-            Err(error) => refuse(&OpenFailure::internal(&error)),
-        },
-        Ok(Found::Bytes(bytes)) => with(bytes),
-        Ok(Found::Stalled(Stall::Silent)) => {
-            Answer::failure(Reason::Deadline, "timed out waiting for data from other peers")
+        Found::In(device) => {
+            Ok(Answer { descriptor: Some(device.try_clone()?.into()), ..with(Bytes::new()) })
         }
-        Ok(Found::Stalled(_)) => with(Bytes::new()),
-        Err(failure) => refuse(&failure),
+        Found::Bytes(bytes) => Ok(with(bytes)),
+        Found::Stalled(Stall::Silent) => {
+            Err(failed(Reason::Deadline, "timed out waiting for data from other peers"))
+        }
+        Found::Stalled(_) => Ok(with(Bytes::new())),
     }
 }
 

@@ -13,25 +13,21 @@ use d7y_store::Room;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-use crate::front::answers::{done, invalid, refuse};
+use crate::front::answers::{Answered, done, failed, invalid};
 use crate::front::get;
 use crate::services::Services;
 
-pub async fn room(services: &Services) -> Answer {
+pub async fn room(services: &Services) -> Answered {
     let cache = services.engine.cache.clone();
-    match tokio::task::spawn_blocking(move || cache.room_for_files()).await {
-        Ok(Room { bytes, .. }) => Answer::of(response::Kind::CacheRoom(CacheRoom { bytes })),
-        Err(panic) => Answer::failure(Reason::Internal, panic.to_string()),
-    }
+    let Room { bytes, .. } = tokio::task::spawn_blocking(move || cache.room_for_files()).await?;
+    Ok(Answer::of(response::Kind::CacheRoom(CacheRoom { bytes })))
 }
 
-pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<OwnedFd>) -> Answer {
+pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<OwnedFd>) -> Answered {
     let socket = socket.map(std::os::unix::net::UnixStream::from);
     let socket = socket
         .and_then(|socket| socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket)).ok());
-    let Some(mut socket) = socket else {
-        return invalid("the request to hold files has no socket attached");
-    };
+    let mut socket = socket.ok_or_else(|| invalid("the request to hold files has no socket attached"))?;
     let mut files = HashMap::new();
     for file in wanted.files {
         // A blob's check asks its registry, which may be down when a hold is renewed. A hold gives out no bytes.
@@ -41,7 +37,7 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
             None => match get::resolve(services, file, Requester::Pod).await {
                 Ok(resolved) => resolved.file,
                 Err(_) if wanted.is_in_use => continue,
-                Err(failure) => return refuse(&failure),
+                Err(failure) => return Err(failure.into()),
             },
         };
         files.insert(file.task(), file.version.bytes.unwrap_or_default());
@@ -50,17 +46,14 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
         (services.engine.cache.clone(), files.values().copied().fold(0, u64::saturating_add));
     let holding =
         move || if wanted.is_in_use { Ok(cache.hold(&files)) } else { cache.hold_if_fitting(&files) };
-    let hold = match tokio::task::spawn_blocking(holding).await {
-        Ok(Ok(hold)) => hold,
-        Ok(Err(room)) => return Answer::failure(Reason::NotTaken, lack_of_room(bytes, room)),
-        Err(panic) => return Answer::failure(Reason::Internal, panic.to_string()),
-    };
+    let hold = tokio::task::spawn_blocking(holding).await?;
+    let hold = hold.map_err(|room| failed(Reason::NotTaken, lack_of_room(bytes, room)))?;
     services.tasks.background("hold the files of a volume", async move {
         // The caller sends nothing, so the read ends when it closes the socket.
         let _ = socket.read_u8().await;
         drop(hold);
     });
-    done()
+    Ok(done())
 }
 
 fn lack_of_room(bytes: u64, room: Room) -> String {

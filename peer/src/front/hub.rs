@@ -11,7 +11,6 @@ mod pinned;
 mod renewal;
 mod xet;
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +19,7 @@ use d7y_origin::{
     FileAccess, Hub, HubFile, LISTING_TIMEOUT, OriginError, Permission, RepositoryName, Resolved,
     is_same_for_both,
 };
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use http::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, LINK, LOCATION,
@@ -27,7 +27,6 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use lru::LruCache;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -44,7 +43,7 @@ use d7y_peer_engine::metrics::Way;
 const LISTINGS_BYTES: usize = 64 << 20;
 /// A GET that follows its HEAD within this time costs the hub no second request: those are rationed.
 const RESOLVED_STANDS: Duration = Duration::from_secs(10);
-const MAX_RESOLVED: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+const MAX_RESOLVED: usize = 256;
 const UNVERIFIED: &str =
     "failed to download the file with the length and sha256 that the hub states; see the peer's log";
 
@@ -59,7 +58,7 @@ pub struct HubEndpoint {
     xet: xet::XetState,
     snapshots: Snapshots,
     directories: Directories,
-    resolved: Mutex<LruCache<Question, (Instant, Box<HubFile>)>>,
+    resolved: Mutex<Lru<Question, (Instant, Box<HubFile>), MAX_RESOLVED>>,
     listings: Arc<Semaphore>,
 }
 
@@ -84,21 +83,17 @@ impl From<Bypass> for Passed {
 }
 
 impl HubEndpoint {
-    pub fn new(
-        gateway: Arc<Gateway>,
-        config: &HubConfig,
-        proof_lifetime: Duration,
-    ) -> Result<Self, OriginError> {
+    pub fn new(gateway: Arc<Gateway>, config: &HubConfig) -> Result<Self, OriginError> {
         let hub = Hub::new(&config.endpoint, gateway.forwarder.clone())?;
         Ok(Self {
             modelscope: Hub::new(&config.modelscope_endpoint, gateway.forwarder.clone())?,
             xet_from: config.xet_from.as_u64(),
             xet: xet::XetState::default(),
-            snapshots: Snapshots::new(&gateway.services, &hub, proof_lifetime),
+            snapshots: Snapshots::new(&gateway.services, &hub),
             directories: Directories::default(),
             gateway,
             hub,
-            resolved: Mutex::new(LruCache::new(MAX_RESOLVED)),
+            resolved: Mutex::default(),
             listings: Arc::new(Semaphore::new(LISTINGS_BYTES)),
         })
     }
@@ -161,12 +156,9 @@ impl HubEndpoint {
         Some(answer)
     }
 
-    /// Finds a file in its commit's snapshot or at the hub. The inner error is the endpoint's own refusal.
-    async fn find(
-        &self,
-        request: &Request<Incoming>,
-        url: &Url,
-    ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
+    /// Finds a file in its commit's snapshot or at the hub. The error is the endpoint's own refusal.
+    async fn find(&self, request: &Request<Incoming>, url: &Url) -> Result<Resolved, WebAnswer> {
+        let fail = |error: OriginError| self.gateway.fail(&error);
         let (token, name) =
             (request.headers().get(AUTHORIZATION), RepositoryName::in_path(request.uri().path(), "resolve"));
         let snapshot = match &name {
@@ -174,7 +166,7 @@ impl HubEndpoint {
             None => None,
         };
         let Some((name, snapshot)) = name.zip(snapshot) else {
-            let resolved = self.resolve(request.method(), url, token, None).await?;
+            let resolved = self.resolve(request.method(), url, token, None).await.map_err(fail)?;
             return self.complete(resolved, request, url, None).await;
         };
         // Xet is offered only for a file whose storage has been tested.
@@ -188,26 +180,27 @@ impl HubEndpoint {
                 Ok(Resolved::File(found)) if found.file.digest.is_none() && is_in_git => {}
                 Ok(Resolved::Other(answer)) if self.hub.check_outage(&answer).is_err() => {}
                 Err(error) if error.is_outage() => {}
-                resolved => return self.complete(resolved?, request, url, known).await,
+                Err(error) => return Err(fail(error)),
+                Ok(resolved) => return self.complete(resolved, request, url, known).await,
             }
         }
         let Some(mut found) = listed.and_then(|listed| snapshot.locate(&listed, token)) else {
-            return Ok(Err(pinned::not_found(&snapshot)));
+            return Err(pinned::not_found(&snapshot));
         };
         if found.file.is_private {
             self.gateway.services.engine.access.keep_private(&mut found.file, &found.access);
         }
-        Ok(Ok(Resolved::File(Box::new(HubFile { xet_hash: None, ..found }))))
+        Ok(Resolved::File(Box::new(HubFile { xet_hash: None, ..found })))
     }
 
-    /// Adds what the hub's response lacks. `known` comes from a snapshot. The inner error is the refusal if the listing fails.
+    /// Adds what the hub's response lacks. `known` comes from a snapshot. The error is the refusal if the hub or its listing fails.
     async fn complete(
         &self,
         mut resolved: Resolved,
         request: &Request<Incoming>,
         url: &Url,
         known: Option<ListedFile>,
-    ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
+    ) -> Result<Resolved, WebAnswer> {
         let token = request.headers().get(AUTHORIZATION);
         let name = name_to_list(&resolved, request.uri().path());
         let listed = match (known, name) {
@@ -216,16 +209,17 @@ impl HubEndpoint {
                 Err(error) => {
                     let problem =
                         format!("failed to look up the file's sha256 in the hub's listing: {error:#}");
-                    return Ok(Err(self.gateway.refuse(StatusCode::BAD_GATEWAY, &problem)));
+                    return Err(self.gateway.refuse(StatusCode::BAD_GATEWAY, &problem));
                 }
             },
             _ => known,
         };
-        let Some(listed) = listed.filter(|it| it.bytes > 0) else { return Ok(Ok(resolved)) };
+        let Some(listed) = listed.filter(|it| it.bytes > 0) else { return Ok(resolved) };
         let is_redirect = matches!(&resolved, Resolved::Other(answer) if answer.status().is_redirection());
         if is_redirect && listed.digest.is_some() {
             // The listing may confirm the redirect's tag, and its signed URL is then used.
-            resolved = self.resolve(&Method::HEAD, url, token, listed.digest).await?;
+            let again = self.resolve(&Method::HEAD, url, token, listed.digest).await;
+            resolved = again.map_err(|error| self.gateway.fail(&error))?;
         }
         if let Resolved::File(found) = &mut resolved {
             if found.file.digest.is_none() {
@@ -234,7 +228,7 @@ impl HubEndpoint {
         } else if let Some(found) = self.at_commit(url, token, &resolved, listed) {
             resolved = Resolved::File(Box::new(found));
         }
-        Ok(Ok(resolved))
+        Ok(resolved)
     }
 
     /// The file under its URL at the commit, which fixes its content without a validator.
@@ -270,16 +264,15 @@ impl HubEndpoint {
 
     async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Passed> {
         let found = match Box::pin(self.find(request, url)).await {
-            Ok(Err(refusal)) => return Ok(refusal),
-            Ok(Ok(Resolved::File(found))) => *found,
+            Err(refusal) => return Ok(refusal),
+            Ok(Resolved::File(found)) => *found,
             // Loaders look for many files that a model need not have.
-            Ok(Ok(Resolved::Other(answer)))
+            Ok(Resolved::Other(answer))
                 if request.method() == Method::HEAD && answer.status().is_client_error() =>
             {
                 return Ok(self.gateway.pass_back(answer, Bypass("status")));
             }
-            Ok(Ok(Resolved::Other(_))) => return Err(Bypass("status").into()),
-            Err(error) => return Ok(self.gateway.fail(&error)),
+            Ok(Resolved::Other(_)) => return Err(Bypass("status").into()),
         };
         let size = found.file.version.bytes.ok_or(Bypass("no-length"))?;
         let by_xet =

@@ -8,15 +8,15 @@ use d7y_chassis::spans::{About, Spans};
 use d7y_origin::image::ImageName;
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_peer_core::policy::SLOW_READ;
+use d7y_proto::local::request::Kind;
 use d7y_proto::local::{
     CheckAccess, EnsureRange, GetStatus, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer,
-    PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
+    PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, response,
 };
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
-use tokio_util::sync::CancellationToken;
 
-use crate::front::answers::{done, done_or_refused, invalid, refuse};
+use crate::front::answers::{Answered, RequestError, done, failed, invalid};
 use crate::front::fd_store::FdStore;
 use crate::front::{get, holds, images, outage, tasks};
 use crate::services::Services;
@@ -30,90 +30,79 @@ use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::{Brought, FetchError, Giver};
 use d7y_peer_engine::progress::Supply;
 use d7y_peer_engine::read::reader::assemble;
-use d7y_peer_engine::traces::Traces;
 
 /// Layers of one image; containerd itself stops earlier.
 const MAX_IMAGE_LAYERS: usize = 1024;
 /// Repositories of one image: each may cost a request.
 const MAX_REPOSITORIES: usize = 16;
+const MALFORMED_MANIFEST: &str = "the manifest digest is malformed";
 
 pub struct LocalService {
-    pub peer_id: Arc<str>,
     pub services: Arc<Services>,
-    pub traces: Arc<Traces>,
     pub logins: Arc<Logins>,
     pub fd_store: Arc<FdStore>,
     pub spans: Spans,
-    /// Ends the requests that only wait for a change, because the peer's shutdown waits for every answer.
-    pub closing: CancellationToken,
 }
 
 impl Handler for LocalService {
     async fn handle(&self, request: Request, descriptor: Option<OwnedFd>) -> Answer {
-        match request.kind {
-            Some(request::Kind::OpenImage(image)) => self.open_image(image).await,
-            Some(request::Kind::OpenLayer(open)) => self.open_layer(open).await,
-            Some(request::Kind::CheckAccess(check)) => self.check_access(check).await,
-            Some(request::Kind::EnsureRange(range)) => self.ensure_range(range).await,
-            Some(request::Kind::PutDescriptor(put)) => self.park(put.name, descriptor),
-            Some(request::Kind::TakeDescriptor(take)) => self.unpark(&take.name),
-            Some(request::Kind::RecordTrace(trace)) => self.record(trace).await,
-            Some(request::Kind::NoteStarts(starts)) => {
-                let lasts = Duration::from_millis(starts.lasts_ms.into());
-                self.services.engine.downloader.note_starts(lasts).await;
-                done()
+        let services = &self.services;
+        let Some(kind) = request.kind else {
+            return invalid("this peer does not support the request; upgrade d7y-peer").into();
+        };
+        let answered = match kind {
+            Kind::OpenImage(image) => self.open_image(image).await,
+            Kind::OpenLayer(open) => self.open_layer(open).await,
+            Kind::CheckAccess(check) => self.check_access(check).await,
+            Kind::EnsureRange(range) => self.ensure_range(range).await,
+            Kind::PutDescriptor(put) => self.park(put.name, descriptor),
+            Kind::TakeDescriptor(take) => self.unpark(&take.name),
+            Kind::RecordTrace(trace) => self.record(trace).await,
+            Kind::NoteStarts(starts) => {
+                services.engine.downloader.note_starts(Duration::from_millis(starts.lasts_ms.into())).await;
+                Ok(done())
             }
-            Some(request::Kind::GetTrace(wanted)) => self.trace(&wanted.manifest_digest).await,
-            Some(request::Kind::FetchImage(wanted)) => {
-                images::fetch(&self.services, &self.traces, wanted).await
+            Kind::GetTrace(wanted) => self.trace(&wanted.manifest_digest).await,
+            Kind::FetchImage(wanted) => images::fetch(services, wanted).await,
+            Kind::PinLayers(pin) => Ok(self.pin(&pin.digests)),
+            Kind::GetStatus(wanted) => Ok(self.status(wanted).await),
+            Kind::SetImageLayers(layers) => images::set_layers(services, layers).await,
+            Kind::ChangeLayers(change) => images::change_layers(services, change).await,
+            Kind::ReadBlob(read) => images::read_blob(services, read).await,
+            Kind::OfferBlob(offer) => images::take_blob(services, offer, descriptor).await,
+            Kind::PutLogin(login) => self.put_login(login).await,
+            Kind::KeepImage(image) => outage::keep_image(services, image),
+            Kind::RecallImage(pull) => Box::pin(outage::recall_image(services, pull)).await,
+            Kind::GetFile(wanted) => get::get(services, wanted, Requester::Owner).await,
+            Kind::ReadFile(read) => get::read(services, read, Requester::Owner).await,
+            Kind::OfferStarts(_) => match descriptor.map(|socket| services.cluster.starts.offered(socket)) {
+                Some(Ok(())) => Ok(done()),
+                _ => Err(invalid(
+                    "the snapshotter's request to report container starts has no socket attached",
+                )),
+            },
+            Kind::SetColdStarts(cold) => {
+                services.cluster.starts.set_cold(&cold.counts);
+                Ok(done())
             }
-            Some(request::Kind::PinLayers(pin)) => self.pin(&pin.digests),
-            Some(request::Kind::GetStatus(wanted)) => self.status(wanted).await,
-            Some(request::Kind::SetImageLayers(layers)) => images::set_layers(&self.services, layers).await,
-            Some(request::Kind::ChangeLayers(change)) => images::change_layers(&self.services, change).await,
-            Some(request::Kind::ReadBlob(read)) => images::read_blob(&self.services, read).await,
-            Some(request::Kind::OfferBlob(offer)) => {
-                images::take_blob(&self.services, offer, descriptor).await
-            }
-            Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
-            Some(request::Kind::KeepImage(image)) => outage::keep_image(&self.services, image),
-            Some(request::Kind::RecallImage(pull)) => {
-                Box::pin(outage::recall_image(&self.services, pull)).await
-            }
-            Some(request::Kind::GetFile(wanted)) => get::get(&self.services, wanted, Requester::Owner).await,
-            Some(request::Kind::ReadFile(read)) => get::read(&self.services, read, Requester::Owner).await,
-            Some(request::Kind::OfferStarts(_)) => {
-                match descriptor.map(|socket| self.services.cluster.starts.offered(socket)) {
-                    Some(Ok(())) => done(),
-                    _ => {
-                        invalid("the snapshotter's request to report container starts has no socket attached")
-                    }
-                }
-            }
-            Some(request::Kind::SetColdStarts(cold)) => {
-                self.services.cluster.starts.set_cold(&cold.counts);
-                done()
-            }
-            Some(request::Kind::HoldFiles(hold)) => holds::hold(&self.services, hold, descriptor).await,
-            Some(request::Kind::GetCacheRoom(_)) => holds::room(&self.services).await,
-            Some(request::Kind::ListTasks(list)) => tasks::list(&self.services, list.from).await,
-            Some(request::Kind::ChangeTask(change)) => tasks::change(&self.services, change).await,
-            Some(request::Kind::ImportFile(import)) => {
-                tasks::import(&self.services, import, descriptor).await
-            }
-            Some(request::Kind::LocateTask(locate)) => tasks::locate(&self.services, locate).await,
-            None => invalid("this peer does not support the request; upgrade d7y-peer"),
-        }
+            Kind::HoldFiles(hold) => holds::hold(services, hold, descriptor).await,
+            Kind::GetCacheRoom(_) => holds::room(services).await,
+            Kind::ListTasks(list) => tasks::list(services, list.from).await,
+            Kind::ChangeTask(change) => tasks::change(services, change).await,
+            Kind::ImportFile(import) => tasks::import(services, import, descriptor).await,
+            Kind::LocateTask(locate) => tasks::locate(services, locate).await,
+        };
+        answered.unwrap_or_else(Answer::from)
     }
 }
 
 impl LocalService {
     /// Starts on all layers at once, and on what the trace says as soon as their indexes are here.
-    async fn open_image(&self, image: OpenImage) -> Answer {
+    async fn open_image(&self, image: OpenImage) -> Answered {
         let parsed: Result<Vec<LayerRef>, _> =
             image.layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire).collect();
         let (Ok(layers), Ok(manifest)) = (parsed, digest_from_wire(&image.manifest_digest)) else {
-            return invalid("the image has a layer or digest that is malformed");
+            return Err(invalid("the image has a layer or digest that is malformed"));
         };
         let mut opens = Vec::new();
         for layer in layers.iter().map(Content::from) {
@@ -126,94 +115,81 @@ impl LocalService {
                 opens.push((layer.task(), open));
             }
         }
-        let has_trace = self.traces.replay(manifest, layers, opens).await;
-        Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace }))
+        let has_trace = self.services.engine.traces.replay(manifest, layers, opens).await;
+        Ok(Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace })))
     }
 
-    async fn open_layer(&self, open: OpenLayer) -> Answer {
-        let Some(Ok(layer)) = open.layer.map(layer_from_wire) else {
-            return invalid("the layer reference is malformed");
-        };
-        let (layer, began) = (Content::Layer(layer), tokio::time::Instant::now());
+    async fn open_layer(&self, open: OpenLayer) -> Answered {
+        let (layer, began) = (Content::Layer(images::layer_of(open.layer)?), tokio::time::Instant::now());
         let deadline = Duration::from_millis(u64::from(open.deadline_ms));
         let pull = Duration::from_millis(u64::from(open.supply_deadline_ms));
         let supply = pull.checked_sub(deadline);
         if !pull.is_zero() {
             self.services.engine.completer.note_pull(layer.task());
         }
-        match tokio::time::timeout(deadline, self.services.engine.opener.open_layer(&layer)).await {
-            Err(_) => self.not_yet(&layer, supply).await,
-            Ok(Err(failure)) => refuse(&failure),
-            Ok(Ok(ready)) => {
-                if !pull.is_zero() {
-                    // A pull whose time runs out is refused: once containerd is told that a layer is here, it never downloads it.
-                    let late = "the registry did not confirm in time that this node may read the layer";
-                    let access = &self.services.engine.access;
-                    let admitting = access.admit_cached(Cached::Stored(&ready), &layer, Requester::Owner);
-                    match tokio::time::timeout_at(began + pull, admitting).await {
-                        Ok(Ok(())) => {}
-                        Ok(Err(failure)) => return refuse(&failure),
-                        Err(_) => return Answer::failure(Reason::Unsupplied, late),
-                    }
-                }
-                let paths = ready.paths();
-                let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
-                Answer::of(response::Kind::LayerOpened(LayerOpened {
-                    index_path: text(paths.index),
-                    device_path: text(paths.device),
-                    bitmap_path: text(paths.device_bits),
-                }))
-            }
+        let ready = match tokio::time::timeout(deadline, self.services.engine.opener.open_layer(&layer)).await
+        {
+            Ok(opened) => opened?,
+            Err(_) => return Err(self.not_yet(&layer, supply).await),
+        };
+        if !pull.is_zero() {
+            // A pull whose time runs out is refused: once containerd is told that a layer is here, it never downloads it.
+            let late = "the registry did not confirm in time that this node may read the layer";
+            let access = &self.services.engine.access;
+            let admitting = access.admit_cached(Cached::Stored(&ready), &layer, Requester::Owner);
+            let admitted = tokio::time::timeout_at(began + pull, admitting).await;
+            admitted.map_err(|_| failed(Reason::Unsupplied, late))??;
         }
+        let paths = ready.paths();
+        let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
+        Ok(Answer::of(response::Kind::LayerOpened(LayerOpened {
+            index_path: text(paths.index),
+            device_path: text(paths.device),
+            bitmap_path: text(paths.device_bits),
+        })))
     }
 
-    async fn check_access(&self, check: CheckAccess) -> Answer {
+    async fn check_access(&self, check: CheckAccess) -> Answered {
         let [Ok(layers), Ok(unchecked)] = [check.layers, check.unchecked].map(|layers| {
             layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire).collect::<Result<Vec<_>, _>>()
         }) else {
-            return invalid("a layer reference is malformed");
+            return Err(invalid("a layer reference is malformed"));
         };
         let names = layers.iter().map(|layer| names_of(layer, &check.repositories));
         let unchecked = unchecked.into_iter().map(Content::Layer).collect();
         let private = self.services.engine.access.private_of(names.collect(), unchecked).await;
-        let unanswered = || Answer::failure(Reason::Deadline, "the registry has not answered yet");
+        let unanswered = || failed(Reason::Deadline, "the registry has not answered yet");
         if check.deadline_ms == 0 && !private.iter().all(Private::stands) {
-            return unanswered();
+            return Err(unanswered());
         }
         let deadline = Duration::from_millis(u64::from(check.deadline_ms));
-        match tokio::time::timeout(deadline, self.services.engine.access.admit(private)).await {
-            Ok(admitted) => done_or_refused(admitted),
-            Err(_) => unanswered(),
-        }
+        let admitted = tokio::time::timeout(deadline, self.services.engine.access.admit(private)).await;
+        admitted.map_err(|_| unanswered())??;
+        Ok(done())
     }
 
     /// The index is not here yet; `supply` is how long one waits who wants to know whether it ever will be.
-    async fn not_yet(&self, layer: &Content, supply: Option<Duration>) -> Answer {
+    async fn not_yet(&self, layer: &Content, supply: Option<Duration>) -> RequestError {
         let supply = match supply {
             Some(within) => self.services.engine.opener.supply(layer, within).await,
             None => Supply::Shown,
         };
         match supply {
-            Supply::Shown => {
-                Answer::failure(Reason::Deadline, "the peer is still downloading the layer; try again")
-            }
-            Supply::Failed(failure) => refuse(&failure),
-            Supply::NotShown(why) => Answer::failure(Reason::Unsupplied, why.to_string()),
+            Supply::Shown => failed(Reason::Deadline, "the peer is still downloading the layer; try again"),
+            Supply::Failed(failure) => failure.into(),
+            Supply::NotShown(why) => failed(Reason::Unsupplied, why.to_string()),
         }
     }
 
-    async fn ensure_range(&self, wanted: EnsureRange) -> Answer {
+    async fn ensure_range(&self, wanted: EnsureRange) -> Answered {
         let range = ByteRange::new(wanted.offset, wanted.length);
         let layer =
             digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.engine.cache.layer(digest));
         let Some(layer) = layer else {
-            return Answer::failure(
-                Reason::NotFound,
-                "the layer is not in the peer's cache; request it again",
-            );
+            return Err(failed(Reason::NotFound, "the layer is not in the peer's cache; request it again"));
         };
         if range.length > get::SENT_BYTES || range.end() > layer.device_bytes() {
-            return invalid("the requested byte range lies outside the layer's data or is too long");
+            return Err(invalid("the requested byte range lies outside the layer's data or is too long"));
         }
         let caller = Caller::from_raw(wanted.request_id, wanted.span_id);
         let (deadline, began) = (Duration::from_millis(u64::from(wanted.deadline_ms)), Instant::now());
@@ -232,26 +208,25 @@ impl LocalService {
         self.spans.end(span, || read.about(outcome));
         match brought {
             Ok(Brought { uncached, last_from }) if uncached.is_empty() && !wanted.unreadable => {
-                present(Vec::new(), last_from.as_ref())
+                Ok(present(Vec::new(), last_from.as_ref()))
             }
-            Ok(Brought { uncached, last_from }) => match assemble(layer, range, uncached).await {
-                Ok(bytes) => present(bytes, last_from.as_ref()),
-                Err(error) => Answer::failure(Reason::Internal, chain(&error)),
-            },
+            Ok(Brought { uncached, last_from }) => {
+                Ok(present(assemble(layer, range, uncached).await?, last_from.as_ref()))
+            }
             Err(FetchError::Deadline) => {
                 // An answer of before still holds: the origin is asked further and further apart.
                 let since = clock::now() - deadline * 2;
                 let cause =
                     self.services.engine.downloader.fetcher().origin_failure(layer.digest(), since).await;
-                Answer::failure(Reason::Deadline, in_time(range, layer.digest(), cause))
+                Err(failed(Reason::Deadline, in_time(range, layer.digest(), cause)))
             }
             Err(FetchError::Refused(failure)) => {
                 // Somebody may log in.
                 let is_gone = failure.code != FailureCode::Unauthorized;
                 let reason = if is_gone { Reason::Gone } else { Reason::Deadline };
-                Answer::failure(reason, in_time(range, layer.digest(), Some(failure)))
+                Err(failed(reason, in_time(range, layer.digest(), Some(failure))))
             }
-            Err(error) => Answer::failure(Reason::Unavailable, chain(&error)),
+            Err(error) => Err(failed(Reason::Unavailable, chain(&error))),
         }
     }
 
@@ -261,13 +236,13 @@ impl LocalService {
         done()
     }
 
-    async fn put_login(&self, login: PutLogin) -> Answer {
+    async fn put_login(&self, login: PutLogin) -> Answered {
         let (logins, given) = (self.logins.clone(), login.clone());
         let put = tokio::task::spawn_blocking(move || logins.put(given)).await;
         let (Ok(Some(put)), Ok(ImageName { registry, repository, version })) =
             (put, login.image.parse::<ImageName>())
         else {
-            return invalid("the login is malformed, or is not for the image's registry");
+            return Err(invalid("the login is malformed, or is not for the image's registry"));
         };
         // containerd needs several round trips for the manifest meanwhile. A known login may belong to a pull that needs no layer.
         let (origin, tasks, version) =
@@ -281,44 +256,33 @@ impl LocalService {
                 tasks.background("log in", self.logins.clone().replace_if_accepted(login, version))
             }
         }
-        done()
+        Ok(done())
     }
 
-    fn park(&self, name: String, descriptor: Option<OwnedFd>) -> Answer {
+    fn park(&self, name: String, descriptor: Option<OwnedFd>) -> Answered {
         let Some(descriptor) = descriptor else {
-            return invalid("the request to hold a file descriptor has no descriptor attached");
+            return Err(invalid("the request to hold a file descriptor has no descriptor attached"));
         };
-        match self.fd_store.put(name, descriptor) {
-            Ok(()) => Answer { guard: Some(self.fd_store.server_guard()), ..done() },
-            Err(error) => invalid(error.to_string()),
-        }
+        self.fd_store.put(name, descriptor).map_err(invalid)?;
+        Ok(Answer { guard: Some(self.fd_store.server_guard()), ..done() })
     }
 
-    fn unpark(&self, name: &str) -> Answer {
-        match self.fd_store.get(name) {
-            None => Answer::failure(Reason::NotFound, "the peer holds no file descriptor with this name"),
-            Some(Err(error)) => Answer::failure(Reason::Internal, chain(&error)),
-            Some(Ok(descriptor)) => {
-                Answer { descriptor: Some(descriptor), guard: Some(self.fd_store.server_guard()), ..done() }
-            }
-        }
-    }
-
-    async fn record(&self, trace: RecordTrace) -> Answer {
-        let Ok(image) = digest_from_wire(&trace.manifest_digest) else {
-            return invalid("the manifest digest is malformed");
+    fn unpark(&self, name: &str) -> Answered {
+        let Some(descriptor) = self.fd_store.get(name) else {
+            return Err(failed(Reason::NotFound, "the peer holds no file descriptor with this name"));
         };
-        match self.traces.record(image, &trace).await {
-            Ok(()) => done(),
-            Err(error) => Answer::failure(Reason::Internal, chain(&error)),
-        }
+        Ok(Answer { descriptor: Some(descriptor?), guard: Some(self.fd_store.server_guard()), ..done() })
     }
 
-    async fn trace(&self, manifest: &[u8]) -> Answer {
-        match digest_from_wire(manifest) {
-            Ok(image) => Answer::of(response::Kind::Trace(self.traces.of_image(image).await)),
-            Err(_) => invalid("the manifest digest is malformed"),
-        }
+    async fn record(&self, trace: RecordTrace) -> Answered {
+        let image = digest_from_wire(&trace.manifest_digest).map_err(|_| invalid(MALFORMED_MANIFEST))?;
+        self.services.engine.traces.record(image, &trace).await?;
+        Ok(done())
+    }
+
+    async fn trace(&self, manifest: &[u8]) -> Answered {
+        let image = digest_from_wire(manifest).map_err(|_| invalid(MALFORMED_MANIFEST))?;
+        Ok(Answer::of(response::Kind::Trace(self.services.engine.traces.of_image(image).await)))
     }
 
     async fn status(&self, wanted: GetStatus) -> Answer {
@@ -326,7 +290,8 @@ impl LocalService {
         if wanted.wait_ms > 0 {
             let trouble = engine.completer.trouble(wanted.lacked_room);
             let wait = tokio::time::timeout(Duration::from_millis(wanted.wait_ms.into()), trouble);
-            self.closing.run_until_cancelled(wait).await;
+            // Ends the requests that only wait for a change, because the peer's shutdown waits for every answer.
+            self.services.tasks.shutdown().closing().run_until_cancelled_owned(wait).await;
         }
         let (usage, incomplete) = (engine.cache.usage(), engine.completer.incomplete());
         let layers = if wanted.wait_ms == 0 { engine.cache.layers() } else { Vec::new() };
@@ -340,7 +305,7 @@ impl LocalService {
             ..LayerStatus::default()
         };
         Answer::of(response::Kind::Status(Status {
-            peer_id: self.peer_id.to_string(),
+            peer_id: self.services.identity.name().to_string(),
             scheduler_connected: self.services.cluster.is_connected(),
             layers: layers.into_iter().map(layer_status).collect(),
             store_bytes: usage.kept_bytes,

@@ -10,7 +10,7 @@ use d7y_peer_engine::documents::age_of;
 use d7y_proto::local::{KeepImage, KeptDocument, PutLogin, Reason, RecalledImage, response};
 use http::StatusCode;
 
-use crate::front::answers::{done, invalid};
+use crate::front::answers::{Answered, done, failed, invalid};
 use crate::front::web::value;
 use crate::services::Services;
 
@@ -18,8 +18,8 @@ use crate::services::Services;
 const MAX_DOCUMENTS: usize = 6;
 const MALFORMED: &str = "the image's name is malformed";
 
-pub fn keep_image(services: &Services, image: KeepImage) -> Answer {
-    let Ok(name) = image.image.parse::<ImageName>() else { return invalid(MALFORMED) };
+pub fn keep_image(services: &Services, image: KeepImage) -> Answered {
+    let name = image.image.parse::<ImageName>().map_err(|_| invalid(MALFORMED))?;
     let documents = services.engine.documents.clone();
     let keep = async move {
         if let Some(root) = image.documents.first() {
@@ -28,16 +28,16 @@ pub fn keep_image(services: &Services, image: KeepImage) -> Answer {
         documents.keep_image(&name, image.documents, image.login.is_some()).await;
     };
     services.tasks.background("keep an image's documents", keep);
-    done()
+    Ok(done())
 }
 
 /// Answers for a pull that has failed. containerd's error does not tell a refusal from an outage, so this asks the registry once
 /// with the pull's login.
-pub async fn recall_image(services: &Services, pull: PutLogin) -> Answer {
-    let Ok(name) = pull.image.parse::<ImageName>() else { return invalid(MALFORMED) };
+pub async fn recall_image(services: &Services, pull: PutLogin) -> Answered {
+    let name = pull.image.parse::<ImageName>().map_err(|_| invalid(MALFORMED))?;
     let Some((image, is_public)) = documents_of(services, &name).await else {
         let problem = "no peer has a manifest and a config of the image that this node may use";
-        return Answer::failure(Reason::NotFound, problem);
+        return Err(failed(Reason::NotFound, problem));
     };
     // During an outage, only an earlier pull can show that the registry accepts this login.
     let has_login = [&pull.username, &pull.auth, &pull.identity_token].iter().any(|text| !text.is_empty());
@@ -47,7 +47,7 @@ pub async fn recall_image(services: &Services, pull: PutLogin) -> Answer {
     let (path, accept) = (format!("manifests/{}", name.version), vec![value(&image.media_type)]);
     let question = PassthroughRequest { path, query: None, accept, head: true };
     let asking = Box::pin(caller.pass_on(&name.registry, &name.repository, &question));
-    let heard = tokio::time::timeout(services.offline.after.get(), asking).await;
+    let heard = tokio::time::timeout(services.config.mirror.offline.after.get(), asking).await;
     let is_allowed = match heard.map(|passed| passed.map(|passed| passed.status)) {
         Err(_) => is_admitted && !caller.budgets().holds_requests_back(),
         Ok(Err(error)) => is_admitted && error.is_transient(),
@@ -63,10 +63,10 @@ pub async fn recall_image(services: &Services, pull: PutLogin) -> Answer {
                 "the image is private, and this pull lacks the login of the last successful pull on this node"
             }
         };
-        return Answer::failure(Reason::NotFound, problem);
+        return Err(failed(Reason::NotFound, problem));
     }
     services.metrics.offline_answers.inc();
-    Answer::of(response::Kind::RecalledImage(image))
+    Ok(Answer::of(response::Kind::RecalledImage(image)))
 }
 
 /// The documents from a name to its config for this host's platform, and whether they all are public.
@@ -78,7 +78,7 @@ async fn documents_of(services: &Services, name: &ImageName) -> Option<(Recalled
         (name.clone(), RecalledImage::default(), true, false);
     for _ in 0..MAX_DOCUMENTS {
         // Like a public layer's proof, a public document does not expire. A tag may have moved.
-        let public_for = match services.offline.public_for.get() {
+        let public_for = match services.config.mirror.offline.public_for.get() {
             limit if limit.is_zero() || matches!(name.version, Version::Tag(_)) => limit,
             _ => Duration::MAX,
         };
@@ -100,7 +100,7 @@ async fn documents_of(services: &Services, name: &ImageName) -> Option<(Recalled
 
 /// A kept document that the settings allow to stand in for the registry's.
 pub async fn find(services: &Services, name: &ImageName, public_for: Duration) -> Option<KeptDocument> {
-    let offline = &services.offline;
+    let offline = &services.config.mirror.offline;
     if matches!(name.version, Version::Tag(_)) && !offline.tags {
         return None;
     }
@@ -108,7 +108,7 @@ pub async fn find(services: &Services, name: &ImageName, public_for: Duration) -
     let lifetime = match found.is_public {
         true => public_for,
         false if offline.private_for.get().is_zero() => Duration::ZERO,
-        false => services.proof_lifetime,
+        false => services.config.access.proof_lifetime.get(),
     };
     (age_of(&found) < lifetime).then_some(found)
 }

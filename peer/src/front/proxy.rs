@@ -8,6 +8,8 @@ mod gate;
 mod lingering;
 mod rules;
 mod sharing;
+#[cfg(feature = "fuzzing")]
+pub mod testing;
 
 use std::convert::Infallible;
 use std::io;
@@ -129,11 +131,10 @@ impl Proxy {
             headers.remove(COOKIE);
         }
         // Its spelling may be signed; another host than the rules have seen it must not name (RFC 9112, section 3.2.2).
-        match headers.remove(HOST) {
-            Some(host) if host.to_str().is_ok_and(|host| target.is_at(host)) => {
-                drop(headers.insert(HOST, host))
-            }
-            _ => {}
+        if let Some(host) = headers.remove(HOST)
+            && host.to_str().is_ok_and(|host| target.is_at(host))
+        {
+            headers.insert(HOST, host);
         }
         *request.uri_mut() = target.uri;
         self.gateway.pass(request, why, visit).await
@@ -233,27 +234,4 @@ impl Proxy {
             None => self.request(request, &target, visit).await,
         }
     }
-}
-
-/// For `crate::fuzzing`: a request's target, and headers that stand for those of the request and of its answer.
-#[cfg(feature = "fuzzing")]
-pub(crate) fn exercise(uri: &http::Uri, mut headers: http::HeaderMap) {
-    static RULES: std::sync::LazyLock<Rules> =
-        std::sync::LazyLock::new(|| Rules::new(&Config::default().proxy).expect("the defaults are right"));
-    static BLOCKLIST: std::sync::LazyLock<d7y_peer_engine::access::blocklist::Blocklist> =
-        std::sync::LazyLock::new(|| {
-            let blocklist = d7y_peer_engine::access::blocklist::Blocklist::default();
-            blocklist.set(&["^none$".to_owned()]);
-            blocklist
-        });
-    for target in [Method::GET, Method::CONNECT].iter().filter_map(|method| Target::of(method, uri)) {
-        assert!(target.uri.host().is_some());
-        let _ = (
-            BLOCKLIST.has(&target.url),
-            RULES.decrypts(&target),
-            RULES.apply(&Method::GET, &target, &mut headers),
-        );
-    }
-    let _ = sharing::Head::of(StatusCode::OK, headers.clone()).map(|head| head.suits(&headers));
-    assert!(web::ranged(&headers, headers.clone(), 100).1.end() <= 100);
 }

@@ -11,6 +11,8 @@ mod heads;
 mod rights;
 mod signature;
 mod store;
+#[cfg(feature = "fuzzing")]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -60,7 +62,6 @@ const MAX_WAITING: usize = 4096;
 
 pub struct S3Gateway {
     gateway: Gateway,
-    services: Arc<Services>,
     keys: Vec<S3Key>,
     stores: Vec<Store>,
     heads: Mutex<Heads>,
@@ -76,7 +77,6 @@ impl S3Gateway {
         Ok(Arc::new(Self {
             stores: stores.collect::<Result<_, _>>()?,
             gateway,
-            services: services.clone(),
             keys: config.keys.clone(),
             heads: Mutex::default(),
             preheats: Semaphore::new(MAX_PREHEATS),
@@ -238,8 +238,9 @@ impl S3Gateway {
         let store = self.store(&resource.bucket).ok()?;
         let Offer { file, access, .. } =
             self.offer(store, (resource, false), &Query::default()).await.ok()?;
-        file.version.bytes.filter(|bytes| *bytes <= self.services.engine.cache.usage().limit_bytes)?;
-        self.services.engine.files.spread(file, access, Lane::Background, store.config.replicas).await
+        let engine = &self.gateway.services.engine;
+        file.version.bytes.filter(|bytes| *bytes <= engine.cache.usage().limit_bytes)?;
+        engine.files.spread(file, access, Lane::Background, store.config.replicas).await
     }
 }
 
@@ -260,7 +261,8 @@ impl Drop for Write {
     fn drop(&mut self) {
         self.forget();
         if self.is_replicated {
-            let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.services.tasks);
+            let (s3, resource, tasks) =
+                (self.s3.clone(), self.resource.clone(), &self.s3.gateway.services.tasks);
             tasks.background("the replicas of a written object", async move {
                 if s3.preheat(resource.clone()).await.is_none() {
                     tracing::debug!(
@@ -340,28 +342,4 @@ async fn head(store: &Store, asked: &heads::HeadKey, query: &Query) -> Result<He
     // Clients set their clocks by it.
     head.headers.remove(DATE);
     if head.status == StatusCode::OK { Ok(head.headers) } else { Err(Bypass("status")) }
-}
-
-/// For `crate::fuzzing`: each stage, also where the one before has refused.
-#[cfg(feature = "fuzzing")]
-pub(crate) async fn exercise(uri: &http::Uri, headers: HeaderMap, body: Vec<u8>) {
-    let Ok(mut call) = Call::parse(Method::PUT, uri, headers) else { return };
-    assert_eq!(Resource::parse(&call.resource.path()).as_ref(), Ok(&call.resource));
-    let keys = [S3Key { access_key_id: "id".into(), buckets: vec!["b".into()], ..S3Key::default() }];
-    assert!(authentication::authenticate(&mut call, uri.path(), &keys, SystemTime::UNIX_EPOCH).is_err());
-    assert!(rights::check(&mut call, &keys[0]).is_err());
-    let chain = upload::Chain {
-        signer: signature::Signer::new("", SystemTime::UNIX_EPOCH, ""),
-        previous: String::new(),
-    };
-    if let Ok(upload) = Upload::new(io::Cursor::new(body), &mut call.headers, Some(chain)) {
-        assert!(
-            upload
-                .parts()
-                .try_collect::<Vec<_>>()
-                .await
-                .err()
-                .is_none_or(|error| of_upload(&error).is_some())
-        );
-    }
 }

@@ -8,7 +8,7 @@ use d7y_proto::local::DiskStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::config::{Config, Role};
+use crate::config::Role;
 pub use crate::overview::{GossipView, RiskView, SchedulersView};
 use crate::services::Services;
 
@@ -135,19 +135,13 @@ pub struct LayerView {
 }
 
 /// The views that the peer serves beside its metrics.
-pub(crate) fn views(
-    config: &Config,
-    peer_id: &Arc<str>,
-    services: &Arc<Services>,
-    gossip: Option<watch::Receiver<GossipView>>,
-) -> Views {
-    let (config, peer_id, services) = (config.clone(), peer_id.clone(), services.clone());
-    let view = move || status(&config, &peer_id, &services, gossip.as_ref().map(|view| *view.borrow()));
+pub(crate) fn views(services: Arc<Services>, gossip: Option<watch::Receiver<GossipView>>) -> Views {
+    let view = move || status(&services, gossip.as_ref().map(|view| *view.borrow()));
     Views::default().with("/status", view)
 }
 
-fn status(config: &Config, peer_id: &str, services: &Services, gossip: Option<GossipView>) -> StatusView {
-    let tally = &services.metrics.tally;
+fn status(services: &Services, gossip: Option<GossipView>) -> StatusView {
+    let (config, tally) = (&services.config, &services.metrics.tally);
     let usage = services.engine.cache.usage();
     let mut layers: Vec<_> = services
         .engine
@@ -176,7 +170,7 @@ fn status(config: &Config, peer_id: &str, services: &Services, gossip: Option<Go
     let (parents, unshared) =
         (tally.parents().into_iter(), services.engine.opener.unshared().list().into_iter());
     StatusView {
-        peer_id: peer_id.to_owned(),
+        peer_id: services.identity.name().to_string(),
         role: config.role,
         scheduler_connected: services.cluster.is_connected(),
         standalone: config.standalone,

@@ -13,12 +13,11 @@ use d7y_proto::local::{
 use d7y_store::{Layer, Summary};
 use d7y_types::{Content, FileRef, TaskId};
 
-use crate::front::answers::{done_or_refused, invalid, refuse};
+use crate::front::answers::{Answered, RequestError, done, failed, invalid};
 use crate::front::get::resolve;
 use crate::services::Services;
 use d7y_peer_engine::access::user::Requester;
 use d7y_peer_engine::cache::FileChange;
-use d7y_peer_engine::failure::chain;
 
 /// With these all tasks that are not at rest in segments fit into one answer.
 const MAX_NAME_BYTES: usize = 512;
@@ -31,26 +30,23 @@ const MAX_DOWNLOADS: usize = 1024;
 /// An incomplete task is being downloaded if bytes have come within this time.
 const RUNNING_WITHIN: Duration = Duration::from_secs(5);
 
-pub async fn list(services: &Services, from: u64) -> Answer {
+pub async fn list(services: &Services, from: u64) -> Answered {
     let (cache, opener) = (services.engine.cache.clone(), services.engine.opener.clone());
     // In this order, a task that moves into the store meanwhile is not missed.
     let read =
         move || (if from == 0 { opener.downloads() } else { Vec::new() }, cache.page(from, PAGE_TASKS));
-    let (opening, page) = match tokio::task::spawn_blocking(read).await {
-        Ok(read) => read,
-        Err(panic) => return Answer::failure(Reason::Internal, chain(&panic)),
-    };
+    let (opening, page) = tokio::task::spawn_blocking(read).await?;
     let opening = opening.into_iter().map(|download| Download {
         task: Some(describe_content(services, download.content.task(), &download.content)),
         done_bytes: download.done_bytes,
         total_bytes: download.total_bytes.unwrap_or(0),
     });
     let stored = page.tasks.iter().filter(|_| from == 0).filter_map(|task| download_of(services, task));
-    Answer::of(response::Kind::Tasks(Tasks {
+    Ok(Answer::of(response::Kind::Tasks(Tasks {
         tasks: page.tasks.iter().map(|task| describe(services, task)).collect(),
         next: page.next.unwrap_or_default(),
         downloads: opening.chain(stored).take(MAX_DOWNLOADS).collect(),
-    }))
+    })))
 }
 
 /// The download of a stored task's missing pieces, if it is running.
@@ -64,70 +60,58 @@ fn download_of(services: &Services, task: &Summary) -> Option<Download> {
     })
 }
 
-pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
+pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answered {
     let (Ok(digest), Some(from)) = (digest_from_wire(&wanted.digest), descriptor) else {
-        return invalid("the request to import a file lacks a digest or a file descriptor");
+        return Err(invalid("the request to import a file lacks a digest or a file descriptor"));
     };
     let mut file = FileRef::imported(digest);
     (file.title, file.version.bytes) = (clip(&wanted.title, MAX_NAME_BYTES), Some(wanted.bytes));
-    if let Err(failure) = services.engine.opener.import(file.clone(), from.into()).await {
-        return refuse(&failure);
-    }
+    services.engine.opener.import(file.clone(), from.into()).await?;
     let seeds = services.engine.opener.replicate(&file.into(), wanted.replicas as usize).await;
-    Answer::of(response::Kind::FileImported(FileImported { seeds }))
+    Ok(Answer::of(response::Kind::FileImported(FileImported { seeds })))
 }
 
-pub async fn locate(services: &Services, wanted: LocateTask) -> Answer {
+pub async fn locate(services: &Services, wanted: LocateTask) -> Answered {
     if !services.cluster.is_connected() {
-        return Answer::failure(Reason::Unavailable, "this peer has no scheduler");
+        return Err(failed(Reason::Unavailable, "this peer has no scheduler"));
     }
     let task = match wanted.name {
         Some(Name::Id(id)) => id.parse().ok(),
         Some(Name::Url(url)) => {
             let wanted = GetFile { file: Some(File { url, ..File::default() }), ..GetFile::default() };
-            match resolve(services, wanted, Requester::Owner).await {
-                Ok(resolved) => Some(resolved.file.task()),
-                Err(failure) => return refuse(&failure),
-            }
+            Some(resolve(services, wanted, Requester::Owner).await?.file.task())
         }
         None => None,
     };
-    let Some(task) = task else { return invalid("the task's id is malformed") };
+    let task = task.ok_or_else(|| invalid("the task's id is malformed"))?;
     match services.cluster.holders(task).await.and_then(|told| told.whereabouts) {
-        Some(whereabouts) => Answer::of(response::Kind::Whereabouts(whereabouts)),
-        None => {
-            Answer::failure(Reason::Unavailable, "the scheduler does not answer, or is older than this peer")
-        }
+        Some(whereabouts) => Ok(Answer::of(response::Kind::Whereabouts(whereabouts))),
+        None => Err(failed(Reason::Unavailable, "the scheduler does not answer, or is older than this peer")),
     }
 }
 
 /// The task with this id, or the refusal.
-#[expect(clippy::result_large_err, reason = "the refusal is sent as it is")]
-pub async fn stored(services: &Services, id: &str) -> Result<Arc<Layer>, Answer> {
+pub async fn stored(services: &Services, id: &str) -> Result<Arc<Layer>, RequestError> {
     let found = match id.parse() {
         Ok(id) => services.engine.cache.load(id).await,
         Err(_) => None,
     };
-    found.ok_or_else(|| Answer::failure(Reason::NotFound, "this node does not have the task any more"))
+    found.ok_or_else(|| failed(Reason::NotFound, "this node does not have the task any more"))
 }
 
-pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
-    let task = match stored(services, &wanted.id).await {
-        Ok(task) => task,
-        Err(refusal) => return refusal,
-    };
+pub async fn change(services: &Services, wanted: ChangeTask) -> Answered {
+    let task = stored(services, &wanted.id).await?;
     if matches!(task.reference(), Content::Layer(_)) {
-        return invalid("a layer cannot be pinned or removed on its own; pull or remove its images");
+        return Err(invalid("a layer cannot be pinned or removed on its own; pull or remove its images"));
     }
     let change = match wanted.change() {
         Change::Remove => FileChange::Remove,
         Change::Pin => FileChange::Pin,
         Change::Unpin => FileChange::Unpin,
-        Change::Unspecified => {
-            return invalid("this peer does not support the requested change");
-        }
+        Change::Unspecified => return Err(invalid("this peer does not support the requested change")),
     };
-    done_or_refused(services.engine.cache.change(task, change).await)
+    services.engine.cache.change(task, change).await?;
+    Ok(done())
 }
 
 fn describe(services: &Services, task: &Summary) -> Task {

@@ -21,6 +21,7 @@ use serde_json::json;
 use tokio::net::UnixListener;
 
 use crate::config::Config;
+use crate::front::answers::failed;
 use crate::front::get;
 use crate::services::Services;
 
@@ -30,18 +31,19 @@ impl Handler for UserService {
     const ADMITS_OTHER_USERS: bool = true;
 
     async fn handle(&self, request: Request, _: Option<OwnedFd>) -> Answer {
-        match request.kind {
+        let answered = match request.kind {
             Some(request::Kind::GetFile(wanted)) if wanted.task.is_empty() => {
                 get::get(&self.0, wanted, Requester::User).await
             }
             Some(request::Kind::ReadFile(read)) if read.is_saved => {
                 get::read(&self.0, read, Requester::User).await
             }
-            _ => Answer::failure(
+            _ => Err(failed(
                 Reason::Unauthorized,
                 "permission denied: without root the peer serves only `d7y get`; use sudo",
-            ),
-        }
+            )),
+        };
+        answered.unwrap_or_else(Answer::from)
     }
 }
 

@@ -36,6 +36,6 @@ pub(super) fn answer(
 fn is_complete(services: &Services, holdings: &Holdings, job: &Job) -> bool {
     job.has_finished()
         // A snapshotter may have started since the order.
-        && job.plan.forms == services.profile.forms(&services.engine, job.order.wants_blobs)
+        && job.plan.forms == services.forms(job.order.wants_blobs)
         && job.plan.tasks().all(|content| holdings.has_whole(content))
 }

@@ -13,14 +13,14 @@ use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_peer_engine::progress::{Open, Outcome, Progress};
 use d7y_peer_engine::{Asker, clock};
 use d7y_store::{Hold, Layer, NoSpace, Reservation, Shortage};
-use d7y_types::{Content, FailureCode, Role};
+use d7y_types::{Content, FailureCode};
 use tokio::sync::watch;
 
 use super::holdings::Holdings;
 use super::job::Job;
 use super::room;
-use crate::profile::Forms;
-use crate::services::Services;
+use crate::config::Role;
+use crate::services::{Forms, Services};
 
 /// The shortest interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_millis(300);

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use d7y_store::{Layer, Store, StoreError};
-use d7y_types::{Content, Role};
+use d7y_types::Content;
 use parking_lot::Mutex;
+
+use crate::config::Role;
 
 #[derive(Clone)]
 pub(super) struct Holdings {

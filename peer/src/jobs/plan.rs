@@ -6,7 +6,7 @@ use d7y_store::PreheatContent;
 use d7y_types::{Content, FileRef};
 
 use super::listings;
-use crate::profile::Forms;
+use crate::services::Forms;
 
 pub(super) struct JobPlan {
     pub forms: Forms,

@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_identity::Identity;
 use d7y_origin::PullToken;
 use d7y_origin::image::ImageName;
 use d7y_peer_core::policy::STOP_SPREADS;
@@ -30,9 +29,8 @@ use super::holdings::Holdings;
 use super::job::{self, Job};
 use super::plan::JobPlan;
 use super::{check, removal};
-use crate::cluster::{Observed, Order};
-use crate::profile::Forms;
-use crate::services::Services;
+use crate::cluster::{Order, report};
+use crate::services::{Forms, Services};
 
 /// Jobs at once; the scheduler has as many for the whole cluster.
 const MAX_JOBS: usize = 1024;
@@ -44,22 +42,16 @@ const ENDED_EVERY: Duration = Duration::from_secs(10);
 /// The runner of this peer's preheat jobs.
 pub struct Preheater {
     services: Arc<Services>,
-    observed: Observed,
     holdings: Holdings,
     jobs: Mutex<HashMap<String, Arc<Job>>>,
     queries: Arc<Semaphore>,
-    /// `host:port`.
-    manager: String,
-    identity: Identity,
 }
 
 impl Preheater {
-    pub fn new(observed: Observed, store: &Arc<Store>, manager: &str, identity: &Identity) -> Arc<Self> {
-        let (services, queries) = (observed.services.clone(), Arc::new(Semaphore::new(MAX_QUERIES)));
-        let holdings =
-            Holdings { store: store.clone(), role: services.profile.role, keeping: Arc::default() };
-        let (manager, identity) = (manager.to_owned(), identity.clone());
-        Arc::new(Self { services, observed, holdings, jobs: Mutex::default(), queries, manager, identity })
+    pub fn new(services: Arc<Services>, store: Arc<Store>) -> Arc<Self> {
+        let queries = Arc::new(Semaphore::new(MAX_QUERIES));
+        let holdings = Holdings { store, role: services.config.role, keeping: Arc::default() };
+        Arc::new(Self { services, holdings, jobs: Mutex::default(), queries })
     }
 
     /// Takes orders for as long as the peer runs.
@@ -89,8 +81,11 @@ impl Preheater {
     fn take(&self, grant: PullGrant) {
         let life = Duration::from_millis(u64::from(grant.lives_ms));
         if !grant.manager_grant.is_empty() {
-            let (manager, identity) = (self.manager.clone(), self.identity.clone());
-            let delegate = Arc::new(ManagerGrant { manager, identity, grant: grant.clone() });
+            let delegate = Arc::new(ManagerGrant {
+                manager: self.services.config.manager.address.clone(),
+                identity: self.services.identity.clone(),
+                grant: grant.clone(),
+            });
             return self.services.origin.add_delegate(&grant.registry, &grant.repository, delegate, life);
         }
         let Some(token) = PullToken::new(&grant.authorization, life) else {
@@ -102,7 +97,7 @@ impl Preheater {
 
     /// An order that differs from the job of its name replaces that job. It may have newer signed URLs, or need other forms.
     fn begin(self: &Arc<Self>, order: Preheat) {
-        let forms = self.services.profile.forms(&self.services.engine, order.wants_blobs);
+        let forms = self.services.forms(order.wants_blobs);
         let mut jobs = self.jobs.lock();
         match jobs.get(&order.job) {
             Some(job) if job.order == order && job.plan.forms == forms && !job.has_ended() => {
@@ -199,16 +194,16 @@ impl Preheater {
 
     /// Keeps the image's manifest and config for an outage. It follows the layers, which tell whether the image is public.
     fn keep_documents(&self, order: &Preheat) {
-        let (manager, identity) = (self.manager.clone(), self.identity.clone());
         let (request, had_login) =
             (DocumentsRequest { handle: order.documents_handle.clone() }, order.granted);
-        let (job, documents) = (order.job.clone(), self.services.engine.documents.clone());
+        let (job, services) = (order.job.clone(), self.services.clone());
         let keep = async move {
-            let channel =
-                d7y_manager_client::connect(&manager, &identity).await.map_err(anyhow::Error::msg)?;
+            let Services { config, identity, engine, .. } = &*services;
+            let channel = d7y_manager_client::connect(&config.manager.address, identity).await;
+            let channel = channel.map_err(anyhow::Error::msg)?;
             let image = DocumentsClient::new(channel).get(request).await?.into_inner();
             let name: ImageName = image.image.parse()?;
-            documents.keep_image(&name, image.documents, had_login).await;
+            engine.documents.keep_image(&name, image.documents, had_login).await;
             anyhow::Ok(())
         };
         self.services.tasks.background("keep an image's documents", async move {
@@ -255,8 +250,8 @@ impl Preheater {
 
     /// The reason why this host cannot use any content now.
     fn problem(&self) -> Option<String> {
-        self.observed.snapshotter_problem().or_else(|| {
-            let unhealthy = self.observed.vitals().unhealthy;
+        report::snapshotter_problem(&self.services).or_else(|| {
+            let unhealthy = report::unhealthy(&self.services);
             Some(format!("the peer is unhealthy: {}", unhealthy.lines().next()?))
         })
     }

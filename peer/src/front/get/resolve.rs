@@ -131,7 +131,7 @@ impl Resolved {
         if self.file.digest.is_some() {
             return Ok(());
         }
-        if !services.serves_outdated_files {
+        if !services.config.fetch.serve_outdated_files {
             let message = format!("{}; {HAS_OUTDATED}", failure.message);
             return Err(OpenFailure { message, ..failure });
         }

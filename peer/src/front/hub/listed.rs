@@ -2,16 +2,15 @@
 //!
 //! A commit's snapshot has both. Without one, the file's directory is listed, and [`Directories`] keeps it for the other files.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use d7y_origin::{Hub, HubEntry, HubListing, LISTING_TIMEOUT, RepositoryName, Resolved, read_bounded};
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::Sha256Digest;
 use http::header::ETAG;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -20,7 +19,7 @@ pub const MAX_LISTING_BYTES: usize = 8 << 20;
 /// A commit's listing never changes, but the hub's refusal of it may end.
 const DIRECTORY_STANDS: Duration = Duration::from_secs(60);
 /// Each takes about as much memory as its JSON.
-const MAX_DIRECTORIES: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
+const MAX_DIRECTORIES: usize = 16;
 /// Git's name for an empty file, which needs no listing.
 const EMPTY_BLOB: &str = "e69de29bb2d1d6434b8b29ae775ad8c2e48c5391";
 
@@ -36,13 +35,8 @@ pub struct ListedFile {
 }
 
 /// The recent listings.
-pub struct Directories(Mutex<LruCache<LookupKey, (Instant, Lookup)>>);
-
-impl Default for Directories {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_DIRECTORIES)))
-    }
-}
+#[derive(Default)]
+pub struct Directories(Mutex<Lru<LookupKey, (Instant, Lookup), MAX_DIRECTORIES>>);
 
 impl Directories {
     /// `None` if the hub does not list the file for this caller.

@@ -1,13 +1,12 @@
 //! Answers requests that name a commit from the repository's snapshot, which the cluster caches (`docs/adr/0061`).
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_origin::{FileAccess, Hub, Permission, RepositoryName, Snapshot, SnapshotRead};
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::is_commit;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
-use lru::LruCache;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -18,7 +17,7 @@ use crate::services::Services;
 /// The many requests of one download share a lookup, which takes seconds while the hub is down.
 const SNAPSHOT_STANDS: Duration = Duration::from_secs(60);
 /// Each takes at most some MiB.
-const MAX_SNAPSHOTS: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
+const MAX_SNAPSHOTS: usize = 32;
 
 type Lookup = Arc<OnceCell<Option<Arc<Snapshot>>>>;
 /// A repository, and the hash of the token.
@@ -26,16 +25,14 @@ type LookupKey = (RepositoryName, Option<blake3::Hash>);
 
 /// The recent lookups.
 pub struct Snapshots {
-    recent: Mutex<LruCache<LookupKey, (Instant, Lookup)>>,
+    recent: Mutex<Lru<LookupKey, (Instant, Lookup), MAX_SNAPSHOTS>>,
     services: Arc<Services>,
     hub: Hub,
-    proof_lifetime: Duration,
 }
 
 impl Snapshots {
-    pub fn new(services: &Arc<Services>, hub: &Hub, proof_lifetime: Duration) -> Self {
-        let (services, hub) = (services.clone(), hub.clone());
-        Self { recent: Mutex::new(LruCache::new(MAX_SNAPSHOTS)), services, hub, proof_lifetime }
+    pub fn new(services: &Arc<Services>, hub: &Hub) -> Self {
+        Self { recent: Mutex::default(), services: services.clone(), hub: hub.clone() }
     }
 
     /// `None` unless the name's revision is a commit.
@@ -50,7 +47,7 @@ impl Snapshots {
             }
             lookup.clone()
         };
-        let lifetime = token.map(|_| self.proof_lifetime);
+        let lifetime = token.map(|_| self.services.config.access.proof_lifetime.get());
         let find = || async {
             let snapshot = self.hub.find_snapshot(&name, lifetime, |it| self.read(it, token)).await?;
             Some(Arc::new(self.hub.fall_back_to_token(snapshot, token).await))

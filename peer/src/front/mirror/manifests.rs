@@ -11,7 +11,6 @@ use d7y_types::Sha256Digest;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Method};
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
 use super::CONTENT_DIGEST;
 use super::admission::Client;
@@ -132,7 +131,7 @@ impl Manifest {
             (said?, web::text(&answer.headers, CONTENT_LENGTH)?.parse().ok()?, None)
         } else {
             let body = Bytes::copy_from_slice(&answer.body);
-            (Sha256Digest(Sha256::digest(&body).into()), body.len() as u64, Some(body))
+            (Sha256Digest::of(&body), body.len() as u64, Some(body))
         };
         let (media_type, given) = (media_type.to_owned(), Instant::now());
         said.is_none_or(|said| said == digest).then_some(Self { digest, media_type, length, body, given })
@@ -170,7 +169,7 @@ mod tests {
     }
 
     fn digest(body: &[u8]) -> String {
-        Sha256Digest(Sha256::digest(body).into()).to_string()
+        Sha256Digest::of(body).to_string()
     }
 
     #[test]

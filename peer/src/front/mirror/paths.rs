@@ -120,11 +120,10 @@ pub fn parse(path: &str, named: Option<&str>, default: &str) -> Option<(String, 
     if rest.is_empty() {
         return Some((default.to_owned(), String::new(), MirrorPath::Base));
     }
-    let found = ["/blobs/", "/blobs/uploads/", "/manifests/", "/referrers/", "/tags/"]
+    let (at, word) = ["/blobs/", "/blobs/uploads/", "/manifests/", "/referrers/", "/tags/"]
         .into_iter()
         .filter_map(|word| rest.rfind(word).map(|at| (at, word)))
         .max()?;
-    let (at, word) = found;
     let (name, what) = (&rest[..at], &rest[at + word.len()..]);
     let asked = match word {
         "/blobs/" => MirrorPath::Blob(what.parse().ok()?),

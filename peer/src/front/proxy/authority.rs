@@ -1,13 +1,12 @@
 //! The certificate authority for hosts whose HTTPS is decrypted.
 
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use d7y_chassis::durable::{self, Readers};
-use lru::LruCache;
+use d7y_peer_engine::bounded::Lru;
 use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -25,13 +24,13 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const AUTHORITY_DAYS: u32 = 3650;
 /// A host's certificate is used for a day; the rest is for clocks that are wrong.
 const HOST_DAYS: u32 = 7;
-const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
+const MAX_HOSTS: usize = 1024;
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// Its own certificate, and those above it.
     chain: Vec<CertificateDer<'static>>,
-    hosts: Mutex<LruCache<String, (SystemTime, TlsAcceptor)>>,
+    hosts: Mutex<Lru<String, (SystemTime, TlsAcceptor), MAX_HOSTS>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,11 +69,7 @@ impl Authority {
             "{} is not the key of this certificate",
             key.display()
         );
-        Ok(Self {
-            issuer: Issuer::from_ca_cert_der(own, pair)?,
-            chain,
-            hosts: Mutex::new(LruCache::new(MAX_HOSTS)),
-        })
+        Ok(Self { issuer: Issuer::from_ca_cert_der(own, pair)?, chain, hosts: Mutex::default() })
     }
 
     /// Speaks TLS as this host, whatever name the client then asks for.

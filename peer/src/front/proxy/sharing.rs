@@ -4,7 +4,6 @@
 //! who knows the URL. If the client sends a header that could select other content, the origin has to show the same version for that too.
 //! A head is used again for as long as the origin says, and never by a guess.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,6 +11,7 @@ use d7y_origin::{
     FileAccess, Forwarder, SignedUrl, is_same_for_both, is_small_and_dated, serves_ranges, version_of,
     with_samples,
 };
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::{FileRef, FileVersion};
 use http::header::{
     ACCEPT, AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, IF_MATCH,
@@ -20,7 +20,6 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_cache_semantics::{CacheOptions, CachePolicy};
-use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -28,7 +27,7 @@ use super::rules::{Shared, Target};
 use crate::front::gateway::{Bypass, Offer, end_to_end};
 use crate::front::web;
 
-const MAX_HEADS: NonZeroUsize = NonZeroUsize::new(2048).expect("not zero");
+const MAX_HEADS: usize = 2048;
 /// A longer head is no file's.
 const MAX_HEAD_BYTES: usize = 8 << 10;
 /// Answers to a HEAD of a URL that is signed for GET. A URL that does not implement HEAD (405, 501) is passed on without a GET of one
@@ -51,7 +50,7 @@ const NEUTRAL: [&str; 10] = [
 pub struct Sharing {
     forwarder: Arc<Forwarder>,
     /// By the hash of the whole URL.
-    heads: Mutex<LruCache<blake3::Hash, Arc<Head>>>,
+    heads: Mutex<Lru<blake3::Hash, Arc<Head>, MAX_HEADS>>,
 }
 
 /// The origin's word on a file that may be shared.
@@ -67,7 +66,7 @@ pub struct Head {
 
 impl Sharing {
     pub fn new(forwarder: Arc<Forwarder>) -> Self {
-        Self { forwarder, heads: Mutex::new(LruCache::new(MAX_HEADS)) }
+        Self { forwarder, heads: Mutex::default() }
     }
 
     /// The version of a file that answers a GET with these headers.

@@ -1,14 +1,13 @@
 //! An object store behind the gateway, and the credentials that open it.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport, StreamedBody, other_region};
+use d7y_peer_engine::bounded::Lru;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
-use lru::LruCache;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use parking_lot::Mutex;
@@ -41,14 +40,14 @@ const OTHER_REGION: S3Error = S3Error(
     "the bucket is in a region that the store's endpoint does not serve; the log of d7y-peer names it, add it to s3.stores",
 );
 /// Buckets whose region is remembered. For another one it costs a request to find it again.
-const MAX_REGIONS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+const MAX_REGIONS: usize = 4096;
 
 pub struct Store {
     pub config: S3Store,
     /// Without the bucket.
     endpoint: Url,
     /// Of the buckets that are not in the configured region.
-    regions: Mutex<LruCache<String, String>>,
+    regions: Mutex<Lru<String, String, MAX_REGIONS>>,
     credentials: AwsCredentialProvider,
     forwarder: Arc<Forwarder>,
     complained: Mutex<Option<Instant>>,
@@ -73,7 +72,7 @@ impl Store {
                 (config.access_key_id.clone(), config.secret_access_key.expose().to_owned());
             Arc::new(StaticCredentialProvider::new(AwsCredential { key_id, secret_key, token: None }))
         };
-        let (endpoint, regions) = (endpoint.parse()?, Mutex::new(LruCache::new(MAX_REGIONS)));
+        let (endpoint, regions) = (endpoint.parse()?, Mutex::default());
         Ok(Self { config, endpoint, regions, credentials, forwarder, complained: Mutex::default() })
     }
 
