@@ -2,7 +2,7 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use d7y_image::MAX_INDEX_BYTES;
-use d7y_types::{PackId, is_address};
+use d7y_types::{FailureCode, PackId, is_address};
 use tokio::time::Instant;
 
 use crate::codec::{
@@ -66,7 +66,7 @@ pub(crate) struct Questions {
     streams: Vec<Stream>,
     unfinished_bytes: usize,
     /// Chunks that were asked for and are not answered yet.
-    open_chunks: usize,
+    pub open_chunks: usize,
     chooser: Chooser,
 }
 
@@ -126,17 +126,13 @@ impl Questions {
         self.by_pack.remove(&pack);
     }
 
-    pub fn open_chunks(&self) -> usize {
-        self.open_chunks
-    }
-
     pub fn stream_of(&self, pack: PackId) -> Option<u32> {
         self.by_pack.get(&pack).copied()
     }
 
     /// Notes that chunks are asked for, and returns the stream and the coding of the request; nothing when the layer is not bound.
     pub fn ask(&mut self, pack: PackId, chunks: &[u32]) -> Option<(u32, Coding)> {
-        let number = *self.by_pack.get(&pack)?;
+        let number = self.stream_of(pack)?;
         if self.open_chunks == 0 {
             self.chooser.resume(Instant::now());
         }
@@ -148,7 +144,7 @@ impl Questions {
 
     /// Notes that chunks are not wanted any more; those of them that have not come, if there are any.
     pub fn cancel(&mut self, pack: PackId, chunks: &[u32]) -> Option<(u32, Vec<u32>)> {
-        let number = *self.by_pack.get(&pack)?;
+        let number = self.stream_of(pack)?;
         let asked = &mut self.streams[number as usize].chunks;
         let mut cancel = |chunk: &u32| {
             let asked = asked.get_mut(chunk).filter(|asked| asked.cancelled < asked.times);
@@ -231,14 +227,14 @@ impl OpenAnswers {
                 let frame = payload.slice(record.len()..);
                 Ok(Some(Opened::Staged { number: header.number, record, frame }))
             }
-            Kind::Working if header.number == SUPPLIED => Ok(Some(Opened::Supplied)),
-            Kind::Working if header.number == QUEUED => Ok(Some(Opened::Queued)),
-            Kind::Working if header.number == DOWNLOADED => {
-                Ok(Some(Opened::Downloaded { kib: header.stream }))
-            }
-            Kind::Working if header.number == OTHER_ZONE => Ok(Some(Opened::OtherZone)),
-            Kind::Working if header.number == ONE_CONNECTION => Ok(Some(Opened::OneConnection)),
-            Kind::Working => Ok(Some(Opened::Working)),
+            Kind::Working => Ok(Some(match header.number {
+                SUPPLIED => Opened::Supplied,
+                QUEUED => Opened::Queued,
+                DOWNLOADED => Opened::Downloaded { kib: header.stream },
+                OTHER_ZONE => Opened::OtherZone,
+                ONE_CONNECTION => Opened::OneConnection,
+                _ => Opened::Working,
+            })),
             Kind::Seal => match payload.as_array() {
                 Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),
                 None => Err(WireError::Protocol("a malformed signature")),
@@ -271,7 +267,7 @@ impl OpenAnswers {
             Kind::Failed if header.stream == TICKETS => Ok(Some(Opened::TicketWanted)),
             Kind::Failed => {
                 let message = String::from_utf8_lossy(&payload).into_owned();
-                Ok(Some(Opened::Failed { code: header.failure(), message }))
+                Ok(Some(Opened::Failed { code: FailureCode::from_number(header.number), message }))
             }
             _ => Err(WireError::Protocol("an unexpected response to a request to open a layer")),
         }

@@ -177,7 +177,7 @@ impl Connection {
         wrap: impl Fn(Event, Reservation) -> T,
     ) -> Result<(), WireError> {
         let Self { mut queue, questions, mut incoming, traffic, mut writer, download } = self;
-        let count_open = || traffic.iter().for_each(|it| it.set_open_chunks(questions.lock().open_chunks()));
+        let count_open = || traffic.iter().for_each(|it| it.set_open_chunks(questions.lock().open_chunks));
         let sending = async {
             while let Some(bytes) = queue.recv().await {
                 count_open();

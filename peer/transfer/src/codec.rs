@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_types::{Caller, FailureCode, Lane};
+use d7y_types::{Caller, Lane};
+use strum_macros::FromRepr;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The largest frame of a seekable layer fits; a peer that announces more is cut off.
@@ -41,7 +42,7 @@ pub(crate) const LEFT: u32 = 0;
 pub(crate) const JOINED: u32 = 1;
 
 /// The reason for which a task is opened.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, FromRepr)]
 #[repr(u32)]
 pub enum Purpose {
     /// To have it.
@@ -56,15 +57,7 @@ pub enum Purpose {
     KeepDocument = 3,
 }
 
-impl Purpose {
-    pub(crate) fn from_number(number: u32) -> Option<Self> {
-        [Self::Index, Self::BackToSource, Self::Document, Self::KeepDocument]
-            .into_iter()
-            .find(|purpose| *purpose as u32 == number)
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, FromRepr)]
 #[repr(u8)]
 pub(crate) enum Kind {
     Hello = 1,
@@ -93,32 +86,8 @@ pub(crate) enum Kind {
     Batch = 29,
 }
 
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::*;
-        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want, Credit, Supply, Join];
-        let from_server = [
-            Staged,
-            Index,
-            IndexEnd,
-            Failed,
-            Frame,
-            Missing,
-            Holding,
-            Have,
-            Working,
-            Following,
-            Seal,
-            Elsewhere,
-            SupplyWanted,
-            Batch,
-        ];
-        from_client.into_iter().chain(from_server).find(|kind| *kind as u8 == byte)
-    }
-}
-
 /// How a chunk travels. A request has [`Self::Zstd`] or [`Self::Stored`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, FromRepr)]
 #[repr(u8)]
 pub(crate) enum Coding {
     /// As it is stored, whatever the client asks for.
@@ -138,11 +107,6 @@ impl Coding {
             Self::Zstd => Self::Zstd,
             _ => Self::Raw,
         }
-    }
-
-    fn from_byte(byte: u8) -> Self {
-        let known = [Self::Raw, Self::Zstd, Self::Incompressible];
-        known.into_iter().find(|coding| *coding as u8 == byte).unwrap_or(Self::Stored)
     }
 }
 
@@ -189,18 +153,15 @@ impl Header {
 
     fn decode(raw: &[u8; HEADER_BYTES], most_bytes: u32) -> Result<Self, WireError> {
         let word = |at: usize| u32::from_le_bytes([raw[at], raw[at + 1], raw[at + 2], raw[at + 3]]);
-        let kind = Kind::from_byte(raw[0]).ok_or(WireError::Protocol("unknown kind of frame"))?;
+        let kind = Kind::from_repr(raw[0]).ok_or(WireError::Protocol("unknown kind of frame"))?;
         let lane = Lane::ALL.get(usize::from(raw[1])).copied();
         let lane = lane.ok_or(WireError::Protocol("unknown lane"))?;
         let length = word(12);
         if length > most_bytes {
             return Err(WireError::Protocol("payload over the limit"));
         }
-        Ok(Self { kind, lane, coding: Coding::from_byte(raw[2]), stream: word(4), number: word(8), length })
-    }
-
-    pub fn failure(&self) -> FailureCode {
-        FailureCode::from_number(self.number)
+        let coding = Coding::from_repr(raw[2]).unwrap_or(Coding::Stored);
+        Ok(Self { kind, lane, coding, stream: word(4), number: word(8), length })
     }
 }
 

@@ -147,9 +147,8 @@ impl Request {
             Kind::Open => {
                 let asked: Open = serde_json::from_slice(payload)
                     .map_err(|_| WireError::Protocol("a request that does not specify a layer or file"))?;
-                let purpose = Purpose::from_number(header.number);
-                let purpose =
-                    purpose.ok_or(WireError::Protocol("an open request with an unknown purpose"))?;
+                let purpose = Purpose::from_repr(header.number)
+                    .ok_or(WireError::Protocol("an open request with an unknown purpose"))?;
                 let zone = asked.zone.filter(|zone| is_zone_name(zone));
                 Ok(Self::Open(Box::new(Open { purpose, from: stream, zone, ..asked })))
             }
