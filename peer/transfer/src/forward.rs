@@ -13,7 +13,7 @@ use crate::codec::{
 };
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
-use crate::provider::{Feed, Opening, next_status};
+use crate::provider::{Feed, Opening};
 use crate::throttle::Throttles;
 
 /// The stream of a connection that opens a task.
@@ -29,8 +29,10 @@ const NO_TICKET: &str =
 /// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
 pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> Result<(), WireError> {
     lanes.set_keeps_up(true);
+    let stopping =
+        || Opening::Failed { code: FailureCode::Unavailable, message: "the peer is stopping".into() };
     let status = async {
-        while send(next_status(&mut feed.status).await, lanes, stall).await? {}
+        while send(feed.status.recv().await.unwrap_or_else(stopping), lanes, stall).await? {}
         Ok(())
     };
     tokio::select! {
@@ -103,7 +105,12 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
             say(Kind::Following, 0, &peers).await
         }
         Opening::Index(sealed) => {
-            send_index(lanes, &sealed).await;
+            for part in sealed.chunks(PART_BYTES) {
+                if !say(Kind::Index, 0, part).await {
+                    return Ok(false);
+                }
+            }
+            say(Kind::IndexEnd, 0, &[]).await;
             false
         }
         Opening::Elsewhere(address) => {
@@ -121,13 +128,4 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
             false
         }
     })
-}
-
-async fn send_index(lanes: &Lanes, sealed: &[u8]) {
-    for part in sealed.chunks(PART_BYTES) {
-        if !lanes.send(Lane::Demand, Header::new(Kind::Index, OPENED, 0, part.len()), part).await {
-            return;
-        }
-    }
-    lanes.send(Lane::Demand, Header::new(Kind::IndexEnd, OPENED, 0, 0), &[]).await;
 }

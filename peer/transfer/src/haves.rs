@@ -12,30 +12,27 @@ use crate::provider::Provider;
 /// Pieces in all runs of one Have: a client spends no more on a frame, whatever it says.
 const MAX_HAVE_PIECES: usize = 1024;
 
-/// The sender of haves for one bound stream.
-pub(crate) struct HaveSender<P> {
-    pub provider: Arc<P>,
-    pub lanes: Lanes,
-    pub stream: u32,
-    pub pack: PackId,
-}
-
-impl<P: Provider> HaveSender<P> {
-    pub async fn forward(self, mut haves: HaveReader) {
-        loop {
-            let sent = match haves.next(MAX_HAVE_PIECES).await {
-                Ok(numbers) => send_have(&self.lanes, self.stream, numbers).await,
-                // The client lags behind: all that is here says it shorter.
-                Err(HaveGap::Lagged) => {
-                    let Some(holding) = self.provider.holding(self.pack) else { return };
-                    haves = holding.haves;
-                    send_holding(&self.lanes, self.stream, &holding.bits).await
-                }
-                Err(HaveGap::Closed) => return,
-            };
-            if !sent {
-                return;
+/// Sends the haves of one bound stream.
+pub(crate) async fn send_haves(
+    provider: Arc<impl Provider>,
+    lanes: Lanes,
+    stream: u32,
+    pack: PackId,
+    mut haves: HaveReader,
+) {
+    loop {
+        let sent = match haves.next(MAX_HAVE_PIECES).await {
+            Ok(numbers) => send_have(&lanes, stream, numbers).await,
+            // The client lags behind: all that is here says it shorter.
+            Err(HaveGap::Lagged) => {
+                let Some(holding) = provider.holding(pack) else { return };
+                haves = holding.haves;
+                send_holding(&lanes, stream, &holding.bits).await
             }
+            Err(HaveGap::Closed) => return,
+        };
+        if !sent {
+            return;
         }
     }
 }

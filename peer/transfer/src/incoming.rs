@@ -105,8 +105,8 @@ impl Incoming {
     /// Joins connections to the server at `address` while they raise the rate. Call it before the first frame is read.
     pub fn widen(&mut self, width: &ParentWidth, address: Arc<dyn Address>) -> Arc<Traffic> {
         let claim = WidthShare::new(width);
-        let traffic = claim.traffic().clone();
-        self.only.iter_mut().for_each(|only| only.report_to(traffic.clone()));
+        let traffic = claim.traffic.clone();
+        self.only.iter_mut().for_each(|only| only.traffic = Some(traffic.clone()));
         self.joining = self.name.map(|_| Joining { claim, address, not_before: Instant::now() });
         traffic
     }
@@ -135,7 +135,7 @@ impl Incoming {
                 tokio::select! {
                     biased;
                     read = &mut reading => return read.map(|(header, payload)| Arrival::Frame(header, payload)),
-                    () = sleep_until(until) => claim.pause(),
+                    () = sleep_until(until) => claim.set_busy(None),
                 }
             }
             return reading.await.map(|(header, payload)| Arrival::Frame(header, payload));
@@ -158,7 +158,7 @@ impl Incoming {
     }
 
     fn bytes(&self) -> u64 {
-        self.joining.as_ref().map_or(0, |joining| joining.claim.traffic().bytes())
+        self.joining.as_ref().map_or(0, |joining| joining.claim.traffic.bytes())
     }
 
     /// Joins and leaves connections as the width says.
@@ -184,8 +184,8 @@ impl Incoming {
         }
         for _ in 0..more {
             let leave = CancellationToken::new();
-            let (width, traffic) = (joining.claim.width().clone(), joining.claim.traffic().clone());
-            let join = Join { width, traffic, address: joining.address.clone(), name, leave: leave.clone() };
+            let (traffic, address) = (joining.claim.traffic.clone(), joining.address.clone());
+            let join = Join { traffic, address, name, leave: leave.clone() };
             self.members.push(Member::spawn(MemberState::Dialling, Some(leave.drop_guard()), |items| {
                 join.run(items)
             }));
@@ -247,7 +247,7 @@ impl Incoming {
 
     fn count_joined(&self) -> Arrival {
         let count = self.members.iter().filter(|member| member.state == MemberState::Joined).count();
-        self.joining.iter().for_each(|joining| joining.claim.traffic().set_joined(count));
+        self.joining.iter().for_each(|joining| joining.claim.traffic.set_joined(count));
         Arrival::Joined(count)
     }
 }
@@ -271,7 +271,6 @@ impl Member {
 
 /// The life of one joined connection.
 struct Join {
-    width: ParentWidth,
     traffic: Arc<Traffic>,
     address: Arc<dyn Address>,
     name: (u32, Channel),
@@ -281,7 +280,7 @@ struct Join {
 impl Join {
     async fn run(self, items: mpsc::UnboundedSender<Item>) {
         let joining = async {
-            let greeted = greet(&*self.address, self.width.identity(), Component::Peer, JOIN_TIMEOUT).await;
+            let greeted = greet(&*self.address, self.traffic.identity(), Component::Peer, JOIN_TIMEOUT).await;
             let (mut greeted, (number, channel)) = (greeted.ok()?.0, self.name);
             let (proof, asked) = (channel.proof(), Instant::now());
             send(&mut greeted.writer, &frame(Header::new(Kind::Join, number, JOINED, proof.len()), &proof))
@@ -290,7 +289,7 @@ impl Join {
             let mut reader = Metered::joined(greeted.reader, self.traffic.clone());
             let (answer, _) = reader.read_frame(JOIN_TIMEOUT).await.ok()?;
             ((answer.kind, answer.number) == (Kind::Join, JOINED)).then(|| {
-                self.width.note_round_trip(asked.elapsed());
+                self.traffic.note_round_trip(asked.elapsed());
                 (reader, greeted.writer)
             })
         };

@@ -47,7 +47,7 @@ struct OpenGroup {
 /// A connection's registration, until this is dropped.
 pub(crate) struct Group {
     groups: Groups,
-    number: u32,
+    pub number: u32,
 }
 
 /// A joined connection's part in a group. Unless it has ended in order, dropping it fails the group, because a batch may be lost.
@@ -113,12 +113,6 @@ impl Groups {
         let _place = self.places.clone().try_acquire_owned().ok()?;
         entry.members.send_modify(|members| members.count += 1);
         Some(Member { entry, has_left: false, _place })
-    }
-}
-
-impl Group {
-    pub fn number(&self) -> u32 {
-        self.number
     }
 }
 

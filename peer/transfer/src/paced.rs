@@ -22,7 +22,6 @@ pub(crate) struct Paced {
 }
 
 struct Waiting {
-    lane: Lane,
     stored: Stored,
     rates: Throttles,
     _quota: Quota,
@@ -44,15 +43,15 @@ impl Paced {
         let _quota = lanes.paced.wait_for(size_of::<Waiting>()).await;
         let line = self.lines.entry(key).or_insert_with(|| {
             let (line, waiting) = mpsc::unbounded_channel();
-            self.senders.spawn(send_in_turn(waiting, lanes.clone()));
+            self.senders.spawn(send_in_turn(waiting, lanes.clone(), lane));
             line
         });
-        line.send(Waiting { lane, stored, rates: rates.clone(), _quota }).is_ok()
+        line.send(Waiting { stored, rates: rates.clone(), _quota }).is_ok()
     }
 }
 
-async fn send_in_turn(mut line: mpsc::UnboundedReceiver<Waiting>, lanes: Lanes) {
-    while let Some(Waiting { lane, stored, rates, .. }) = line.recv().await {
+async fn send_in_turn(mut line: mpsc::UnboundedReceiver<Waiting>, lanes: Lanes, lane: Lane) {
+    while let Some(Waiting { stored, rates, .. }) = line.recv().await {
         if !lanes.cancelled.has(&stored.header, stored.request) {
             rates.pay(stored.region.length as usize).await;
         }

@@ -88,7 +88,8 @@ pub type Opened = Opening<Bytes>;
 #[derive(Debug)]
 pub struct Feed {
     pub(crate) pieces: mpsc::Receiver<Opening>,
-    pub(crate) status: mpsc::Receiver<Opening>,
+    /// Everything that is neither piece nor seal.
+    pub status: mpsc::Receiver<Opening>,
     pub(crate) supply: Option<Requests>,
     /// As [`Provider::upload_rates`].
     pub rates: Throttles,
@@ -140,17 +141,6 @@ impl Feed {
             Self { pieces: pieces.1, status: status.1, supply: Some(supply), rates: Throttles::default() };
         (Feeder { pieces: pieces.0, status: status.0, supplier: Supplier(supplier) }, feed)
     }
-
-    /// The next thing that is neither piece nor seal.
-    pub async fn next_status(&mut self) -> Opening {
-        next_status(&mut self.status).await
-    }
-}
-
-pub(crate) async fn next_status(status: &mut mpsc::Receiver<Opening>) -> Opening {
-    let stopping =
-        || Opening::Failed { code: FailureCode::Unavailable, message: "the peer is stopping".into() };
-    status.recv().await.unwrap_or_else(stopping)
 }
 
 /// The pieces that a peer holds of a task, now and from now on.

@@ -17,7 +17,7 @@ use crate::cancelled::Cancellation;
 use crate::codec::{Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
 use crate::connection::{Hello, Undecided, read_hello, send_hello};
 use crate::forward::forward;
-use crate::haves::{HaveSender, send_have, send_holding};
+use crate::haves::{send_have, send_haves, send_holding};
 use crate::joins::Groups;
 use crate::lanes::{Lanes, Memory, Stored, lanes};
 use crate::paced::Paced;
@@ -120,7 +120,7 @@ impl<P: Provider> Server<P> {
         let (Self { provider, limits, groups, .. }, greeted_at) = (self, Instant::now());
         let (mut group, mut slots, mut members) = groups.open(party.clone(), channel, direct.is_some());
         // A client of another version learns from the answer why it is not served.
-        send_hello(&mut writer, &provider.peer_id(), provider.asks_for_tickets(), group.number()).await?;
+        send_hello(&mut writer, &provider.peer_id(), provider.asks_for_tickets(), group.number).await?;
         hello.check_version()?;
         let mut output = Output { writer, direct, stall: limits.stall, upload: limits.upload.clone() };
         let first = first_kind(&mut reader, limits.first_request, &closing).await?;
@@ -149,7 +149,7 @@ impl<P: Provider> Server<P> {
             (output, place, under_way) = (kept, next, weak.upgrade());
             (group, slots, members) =
                 groups.open(client.asker.party.clone(), channel, output.direct.is_some());
-            send_hello(&mut output.writer, &provider.peer_id(), provider.asks_for_tickets(), group.number())
+            send_hello(&mut output.writer, &provider.peer_id(), provider.asks_for_tickets(), group.number)
                 .await?;
         }
         Ok(())
@@ -422,9 +422,8 @@ impl<P: Provider> Connection<P> {
         let bits = holding.as_ref().map_or(&[][..], |holding| &holding.bits);
         let sent = send_holding(&self.lanes, stream, bits).await;
         if let Some(holding) = holding {
-            let sender =
-                HaveSender { provider: self.provider.clone(), lanes: self.lanes.clone(), stream, pack };
-            let announcer = self.tasks.spawn(sender.forward(holding.haves));
+            let haves = send_haves(self.provider.clone(), self.lanes.clone(), stream, pack, holding.haves);
+            let announcer = self.tasks.spawn(haves);
             self.announcers.insert(pack, announcer).inspect(AbortHandle::abort);
             while self.tasks.try_join_next().is_some() {}
         }

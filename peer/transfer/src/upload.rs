@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use d7y_types::Lane;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::codec::{Header, Kind, WireError};
@@ -116,8 +116,15 @@ impl Output {
         if let Some(number) = number {
             self.say(Header::new(Kind::Batch, filled.bytes() as u32, number, 0)).await?;
         }
-        let (buffer, regions) = filled.parts();
-        self.send(buffer, regions).await?;
+        match filled.parts() {
+            (buffer, []) => {
+                for portion in buffer.chunks(self.upload.portion()) {
+                    self.upload.pay(portion.len()).await;
+                    self.write(portion, &[]).await?;
+                }
+            }
+            (buffer, regions) => self.write(buffer, regions).await?,
+        }
         filled.sent(provider);
         Ok(())
     }
@@ -131,37 +138,18 @@ impl Output {
         Ok(self.writer.shutdown().await?)
     }
 
-    async fn send(&mut self, buffer: &[u8], regions: &[(usize, Region)]) -> Result<(), WireError> {
-        if !regions.is_empty() {
-            return self.write(buffer, regions).await;
-        }
-        for portion in buffer.chunks(self.upload.portion()) {
-            self.upload.pay(portion.len()).await;
-            self.write(portion, &[]).await?;
-        }
-        Ok(())
-    }
-
     async fn write(&mut self, mut buffer: &[u8], regions: &[(usize, Region)]) -> Result<(), WireError> {
         if let Some(direct) = &mut self.direct {
             direct.send(std::mem::take(&mut buffer), regions, self.stall).await?;
         }
-        write_all(&mut self.writer, buffer, self.stall).await
-    }
-}
-
-async fn write_all(
-    socket: &mut (impl AsyncWrite + Unpin),
-    mut buffer: &[u8],
-    stall: Duration,
-) -> Result<(), WireError> {
-    while !buffer.is_empty() {
-        let written = tokio::time::timeout(stall, socket.write(buffer)).await;
-        match written.map_err(|_| WireError::Stalled)?? {
-            0 => return Err(std::io::Error::from(std::io::ErrorKind::WriteZero).into()),
-            n => buffer = &buffer[n..],
+        while !buffer.is_empty() {
+            let written = tokio::time::timeout(self.stall, self.writer.write(buffer)).await;
+            match written.map_err(|_| WireError::Stalled)?? {
+                0 => return Err(std::io::Error::from(std::io::ErrorKind::WriteZero).into()),
+                n => buffer = &buffer[n..],
+            }
         }
+        let flushed = tokio::time::timeout(self.stall, self.writer.flush()).await;
+        Ok(flushed.map_err(|_| WireError::Stalled)??)
     }
-    let flushed = tokio::time::timeout(stall, socket.flush()).await;
-    Ok(flushed.map_err(|_| WireError::Stalled)??)
 }

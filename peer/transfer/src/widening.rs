@@ -57,7 +57,7 @@ pub(crate) struct Traffic {
 /// One connection's claim on the width.
 #[derive(Debug)]
 pub(crate) struct WidthShare {
-    traffic: Arc<Traffic>,
+    pub traffic: Arc<Traffic>,
     decided: Instant,
     busy_until: Option<Instant>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct WidthShare {
 #[derive(Debug)]
 pub(crate) struct Metered {
     pub reader: Reader,
-    traffic: Option<Arc<Traffic>>,
+    pub traffic: Option<Arc<Traffic>>,
     is_joined: bool,
     is_in_frame: bool,
     waiting_since: Option<Instant>,
@@ -84,19 +84,19 @@ impl ParentWidth {
             (Mutex::new(Width::new(Limits::PARENTS)), Instant::now(), AtomicUsize::new(0));
         Self(Arc::new(BusyParents { me, width, began, busy }))
     }
+}
 
-    pub(crate) fn identity(&self) -> &Identity {
-        &self.0.me
+impl Traffic {
+    pub fn identity(&self) -> &Identity {
+        &self.width.0.me
     }
 
     /// Lengthens the samples, so that a trial outlasts the slow start of its connections. A parent whose own download fills its link has
     /// long round trips even when it is near.
-    pub(crate) fn note_round_trip(&self, time: Duration) {
-        self.0.width.lock().set_response_time(time * SLOW_START_ROUND_TRIPS);
+    pub fn note_round_trip(&self, time: Duration) {
+        self.width.0.width.lock().set_response_time(time * SLOW_START_ROUND_TRIPS);
     }
-}
 
-impl Traffic {
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -129,14 +129,6 @@ impl WidthShare {
         Self { traffic, decided: Instant::now(), busy_until: None }
     }
 
-    pub fn traffic(&self) -> &Arc<Traffic> {
-        &self.traffic
-    }
-
-    pub fn width(&self) -> &ParentWidth {
-        &self.traffic.width
-    }
-
     /// The number of connections to join, if a decision is due. They carry all bulk data, so one alone would gain nothing.
     /// While this one is busy, all busy connections together get at least `least`. Later transfers begin with that number.
     pub fn decide(&mut self, least: usize) -> Option<usize> {
@@ -149,19 +141,15 @@ impl WidthShare {
             false => self.busy_until.filter(|until| now < *until),
         };
         self.set_busy(until);
-        let BusyParents { busy, began, width, .. } = &*self.width().0;
+        let BusyParents { busy, began, width, .. } = &*self.traffic.width.0;
         let mut width = width.lock();
         width.raise_to(until.map_or(0, |_| least), began.elapsed());
         let share = width.divide(busy.load(Ordering::Relaxed), began.elapsed());
         Some(if until.is_some() && share > 1 { share } else { 0 })
     }
 
-    /// Notes that no bytes have come for a while.
-    pub fn pause(&mut self) {
-        self.set_busy(None);
-    }
-
-    fn set_busy(&mut self, until: Option<Instant>) {
+    /// `None` notes that no bytes have come for a while.
+    pub fn set_busy(&mut self, until: Option<Instant>) {
         let busy = &self.traffic.width.0.busy;
         match (std::mem::replace(&mut self.busy_until, until), until) {
             (None, Some(_)) => busy.fetch_add(1, Ordering::Relaxed),
@@ -170,7 +158,7 @@ impl WidthShare {
         };
     }
 
-    /// The time after which a connection that receives nothing has to [pause](Self::pause).
+    /// The time after which a connection that receives nothing is no longer busy.
     pub fn busy_until(&self) -> Option<Instant> {
         self.busy_until
     }
@@ -191,10 +179,6 @@ impl Metered {
 
     pub fn joined(reader: Reader, traffic: Arc<Traffic>) -> Self {
         Self { traffic: Some(traffic), is_joined: true, ..Self::new(reader) }
-    }
-
-    pub fn report_to(&mut self, traffic: Arc<Traffic>) {
-        self.traffic = Some(traffic);
     }
 
     /// Reads a frame, and fails if no byte comes for `silence`. Cancelling it loses the place in the stream.

@@ -25,7 +25,7 @@ async fn followed(progress: watch::Receiver<Progress>, asker: &str) -> (usize, O
     let mut signs = 0;
     let count = async {
         loop {
-            signs += usize::from(matches!(feed.next_status().await, Opening::Working));
+            signs += usize::from(matches!(feed.status.recv().await, Some(Opening::Working)));
         }
     };
     let outcome = tokio::select! {
