@@ -1,13 +1,9 @@
-use std::collections::HashMap;
-use std::sync::Arc;
-
+use d7y_chassis::quotas::{Quota, Semaphores, Share};
 use d7y_peer_core::policy::{
     BACK_TO_SOURCE_SLOTS, FIRST_READ_SLOTS, IMAGE_SLOTS, IMAGE_SLOTS_OF_ONE, REGISTRY_SLOTS, SHARED_SLOTS,
     SLOTS_OF_ONE, SMALL_FILE_BYTES,
 };
 use d7y_types::{Content, Sha256Digest};
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The limits on the number of layers and files that are read at a time.
 #[derive(Debug)]
@@ -50,74 +46,48 @@ impl ReadSlots {
 /// For one kind of reads.
 #[derive(Debug)]
 pub struct Slots {
-    all: Arc<Semaphore>,
-    firsts: Arc<Semaphore>,
-    images: Arc<Semaphore>,
-    /// Of the registries and repositories that somebody reads from or waits for.
-    known: Mutex<HashMap<String, Arc<Semaphore>>>,
+    all: usize,
+    semaphores: Semaphores<String>,
 }
 
 /// Given back when it is dropped.
-#[derive(Debug)]
-pub struct Slot {
-    _permits: Vec<OwnedSemaphorePermit>,
-}
+pub type Slot = Quota<String>;
 
 impl Slots {
     fn new(all: usize) -> Self {
-        let [all, firsts, images] =
-            [all, REGISTRY_SLOTS, IMAGE_SLOTS].map(|most| Arc::new(Semaphore::new(most)));
-        Self { all, firsts, images, known: Mutex::default() }
+        Self { all, semaphores: Semaphores::default() }
     }
 
     /// One to read something of this registry and repository; files have none.
     pub async fn acquire(&self, registry: &str, repository: &str) -> Slot {
         let [first, image, other] = self.ways(registry, repository);
-        let permits = tokio::select! {
+        tokio::select! {
             biased;
-            first = all_of(first) => first,
-            image = all_of(image) => image,
-            other = all_of(other) => other,
-        };
-        Slot { _permits: permits }
+            slot = first.wait_for(1) => slot,
+            slot = image.wait_for(1) => slot,
+            slot = other.wait_for(1) => slot,
+        }
     }
 
     /// Nothing when one has to wait.
     pub fn try_acquire(&self, registry: &str, repository: &str) -> Option<Slot> {
-        let take = |slots: Vec<Arc<Semaphore>>| {
-            slots.into_iter().map(|slots| slots.try_acquire_owned().ok()).collect::<Option<Vec<_>>>()
-        };
-        let permits = self.ways(registry, repository).into_iter().find_map(take)?;
-        Some(Slot { _permits: permits })
+        self.ways(registry, repository).iter().find_map(|way| way.try_take(1))
     }
 
     /// The semaphores needed for each way to a slot: as the registry's first read, as the repository's first, and as any other.
-    fn ways(&self, registry: &str, repository: &str) -> [Vec<Arc<Semaphore>>; 3] {
-        let mut known = self.known.lock();
-        // A permit that is held, or waited for, holds its semaphore.
-        known.retain(|_, slots| Arc::strong_count(slots) > 1);
-        let mut of = |what: &str, most| {
-            let name = format!("{what} {registry}");
-            known.entry(name).or_insert_with(|| Arc::new(Semaphore::new(most))).clone()
-        };
+    fn ways(&self, registry: &str, repository: &str) -> [Share<String>; 3] {
+        let of_one = |what: &str, most: usize| (format!("{what} {registry}"), most);
+        let of_all = |what: &str, most: usize| (what.to_owned(), most);
         [
-            vec![of("first", 1), self.firsts.clone()],
-            vec![
-                of(&format!("image {repository}"), 1),
-                of("images", IMAGE_SLOTS_OF_ONE),
-                self.images.clone(),
-            ],
-            vec![of("others", SLOTS_OF_ONE - 1), self.all.clone()],
+            self.semaphores.share([of_one("first", 1), of_all("firsts", REGISTRY_SLOTS)]),
+            self.semaphores.share([
+                of_one(&format!("image {repository}"), 1),
+                of_one("images", IMAGE_SLOTS_OF_ONE),
+                of_all("images", IMAGE_SLOTS),
+            ]),
+            self.semaphores.share([of_one("others", SLOTS_OF_ONE - 1), of_all("others", self.all)]),
         ]
     }
-}
-
-async fn all_of(slots: Vec<Arc<Semaphore>>) -> Vec<OwnedSemaphorePermit> {
-    let mut permits = Vec::with_capacity(slots.len());
-    for slots in slots {
-        permits.push(slots.acquire_owned().await.expect("never closed"));
-    }
-    permits
 }
 
 #[cfg(test)]
@@ -143,7 +113,7 @@ mod tests {
         assert!(slots.try_acquire("other", "app").is_none(), "its third one waits");
         drop((slow, drips, other, image));
         assert!(slots.try_acquire("slow", "app").is_some());
-        assert!(slots.known.lock().len() <= 4, "who reads nothing takes no memory");
+        assert!(slots.semaphores.is_empty(), "who reads nothing takes no memory");
     }
 
     /// The seventh image of a rollout was pulled plainly by every node: for 15 s nothing had shown that its layers would come.
