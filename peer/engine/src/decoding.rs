@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const MOST_MIB: u32 = 128;
 
 /// The indexes of an image come together, and each may be as large as all may be: one waits for the other.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Decoding(Arc<Semaphore>);
 
 /// For one index, for as long as this lives.

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 
-use crate::access::proofs;
+use crate::access::{Access, proofs};
 use crate::config::EngineParts;
 use crate::content::blob_of;
 use crate::open::Opener;
@@ -42,7 +42,7 @@ pub struct Documents {
     store: Arc<Store>,
     shelf: Arc<Shelf>,
     opener: Arc<Opener>,
-    asks_for_tickets: bool,
+    access: Arc<Access>,
 }
 
 impl Documents {
@@ -52,20 +52,15 @@ impl Documents {
         shelf: &Arc<Shelf>,
         opener: &Arc<Opener>,
     ) -> Arc<Self> {
-        let (asks_for_tickets, opener) = (opener.parts().0.asks_for_tickets(), opener.clone());
-        Arc::new(Self {
-            parts: parts.clone(),
-            store: store.clone(),
-            shelf: shelf.clone(),
-            opener,
-            asks_for_tickets,
-        })
+        let (access, _) = opener.owners();
+        let (parts, store, shelf, opener) = (parts.clone(), store.clone(), shelf.clone(), opener.clone());
+        Arc::new(Self { parts, store, shelf, opener, access })
     }
 
     /// Keeps a document that the registry has just served from `repository`, which includes the registry's name.
     pub async fn keep(&self, repository: String, body: Vec<u8>, is_public: bool) {
         let content = content_of(&repository, Sha256Digest::of(&body));
-        let (task, is_shared) = (content.task(), is_public || !self.asks_for_tickets);
+        let (task, is_shared) = (content.task(), is_public || !self.access.asks_for_tickets());
         let is_recent = |known: KeptDocument| {
             !known.is_hearsay && known.is_public == is_public && age_of(&known) < WRITE_EVERY
         };
@@ -136,7 +131,7 @@ impl Documents {
     /// True if a client that only a kept public manifest has led to this blob cannot get private content through it.
     pub async fn is_blob_open(&self, name: &ImageName, blob: Sha256Digest) -> bool {
         match self.is_layer_public(blob).await {
-            _ if !self.asks_for_tickets => true,
+            _ if !self.access.asks_for_tickets() => true,
             Some(is_public) => is_public,
             None => !self.has_private_access(name).await,
         }
@@ -154,7 +149,8 @@ impl Documents {
         let content = content_of(&format!("{}/{}", name.registry, name.repository), digest);
         let found = self.obtain(&content, public_for).await?;
         // Any member can make up a public manifest that names a repository's private layers.
-        let is_doubted = found.is_hearsay && self.asks_for_tickets && self.has_private_access(name).await;
+        let is_doubted =
+            found.is_hearsay && self.access.asks_for_tickets() && self.has_private_access(name).await;
         let (is_public, served_at) = (found.is_public && !is_doubted, found.served_at.min(tagged_at));
         Some(KeptDocument { is_public, served_at, ..found })
     }
@@ -166,7 +162,7 @@ impl Documents {
             false => self.read(DOCUMENT, open.content.task()).await,
         };
         let message = "this peer has no such document of a public image".to_owned();
-        match found.filter(|found| found.is_public || !self.asks_for_tickets) {
+        match found.filter(|found| found.is_public || !self.access.asks_for_tickets()) {
             Some(found) => Opening::Index(found.encode_to_vec().into()),
             None => Opening::Failed { code: FailureCode::NotHeld, message },
         }
@@ -236,7 +232,7 @@ impl Documents {
         let small = stored::load(&self.store, blob.task()).await;
         let is_it = |layer: &Arc<Layer>| blob_of(layer.reference()).is_some_and(|it| it.digest == digest);
         let copies = self.store.layers().into_iter().chain(small).filter(is_it);
-        copies.map(|copy| self.opener.parts().0.is_known_public(&copy)).max()
+        copies.map(|copy| self.access.is_known_public(&copy)).max()
     }
 
     /// True if this peer has a login for the repository, has used one, or has private layers of it.
@@ -249,7 +245,7 @@ impl Documents {
         }
         let place = format!("{}/{repository}", registry_host(registry));
         let mut private = self.store.layers();
-        private.retain(|layer| !self.opener.parts().0.is_known_public(layer));
+        private.retain(|layer| !self.access.is_known_public(layer));
         let is_of_place = move |layer: &Arc<Layer>| {
             proofs::place(layer.reference()) == place || layer.proven_at(&place).is_some()
         };

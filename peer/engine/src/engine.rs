@@ -48,8 +48,7 @@ impl Engine {
         let completer = Completer::new(store, parts, &opener);
         let files = Files::new(store, parts, &opener);
         let documents = Documents::new(store, parts, &shelf, &opener);
-        let traces =
-            Traces::new(store, shelf, parts.cluster.clone(), downloader.clone(), parts.tasks.clone());
+        let traces = Traces::new(store, parts, shelf, downloader.clone());
         let uploads = Uploads::new(&reads, parts, spans, &opener, documents.clone());
         Ok((
             Self { access, downloader, opener, cache, completer, files, uploads, traces, documents },

@@ -11,16 +11,24 @@ pub(crate) fn failed(failure: OpenFailure) -> Opening {
     Opening::Failed { code: failure.code, message: failure.message }
 }
 
-pub(crate) fn unavailable(why: &str) -> Opening {
-    failed(OpenFailure::new(FailureCode::Unavailable, why))
+pub(crate) fn declined(why: &str) -> Opening {
+    failed(unavailable(why))
 }
 
 pub(crate) fn stopping() -> Opening {
-    unavailable("the peer is stopping")
+    declined("the peer is stopping")
+}
+
+pub(crate) fn unavailable(why: impl ToString) -> OpenFailure {
+    OpenFailure::new(FailureCode::Unavailable, why.to_string())
+}
+
+pub(crate) fn internal(error: impl std::error::Error + 'static) -> OpenFailure {
+    OpenFailure::internal(&error)
 }
 
 pub(crate) fn unreachable(error: ClientError) -> OpenFailure {
-    OpenFailure::new(FailureCode::Unavailable, chain(&error))
+    unavailable(chain(&error))
 }
 
 pub fn of_origin(error: &OriginError) -> OpenFailure {
@@ -48,26 +56,25 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         OriginError::Tree { fault: TreeFault::Unusable, .. } => FailureCode::BadReply,
         _ => FailureCode::Unavailable,
     };
-    // Where nobody answers nobody may ever: a registry that only containerd reaches.
-    let passing = match error {
-        OriginError::RateLimited { .. } | OriginError::FileRateLimited { .. } => true,
-        OriginError::Truncated { .. } => code == FailureCode::Unavailable,
-        OriginError::Refused { status, .. } => status.is_server_error(),
-        _ => false,
-    };
     let is_rate_limited =
         matches!(error, OriginError::RateLimited { .. } | OriginError::FileRateLimited { .. });
+    // Where nobody answers nobody may ever: a registry that only containerd reaches.
+    let passing = match error {
+        OriginError::Truncated { .. } => code == FailureCode::Unavailable,
+        OriginError::Refused { status, .. } => status.is_server_error(),
+        _ => is_rate_limited,
+    };
     OpenFailure { passing, is_rate_limited, ..OpenFailure::new(code, chain(error)) }
 }
 
 /// A failure that another attempt may not have.
 pub(crate) fn passing(why: &str) -> OpenFailure {
-    OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, why) }
+    OpenFailure { passing: true, ..unavailable(why) }
 }
 
 pub(crate) fn no_room() -> OpenFailure {
     let problem = "this peer's store has no free space for the file; free disk space, or raise store.limit or the application's quota";
-    OpenFailure::new(FailureCode::Unavailable, problem)
+    unavailable(problem)
 }
 
 /// The failure of an imported file that cannot be had.

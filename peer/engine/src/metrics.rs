@@ -4,6 +4,7 @@ use std::time::Duration;
 use d7y_chassis::metrics::{Labels, Registry};
 use d7y_origin::HostStats;
 use d7y_store::{DiskState, Usage};
+use d7y_types::TaskId;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -249,8 +250,14 @@ impl Metrics {
         self.received_bytes.get_or_create(&BySource { source }).inc_by(bytes);
     }
 
-    pub fn received_chunk(&self, source: Source, bytes: u64) {
+    /// Also counts the bytes in the task's tally.
+    pub fn received_of(&self, task: TaskId, source: Source, bytes: u64) {
         self.received(source, bytes);
+        self.tally.received(task, source, bytes);
+    }
+
+    pub fn received_chunk(&self, task: TaskId, source: Source, bytes: u64) {
+        self.received_of(task, source, bytes);
         self.received_chunks.get_or_create(&BySource { source }).inc();
     }
 

@@ -9,14 +9,13 @@ use d7y_store::{Layer, Store};
 use d7y_types::{Sha256Digest, TaskId};
 use ring::digest::{Context, SHA256};
 
-use crate::failure::{OpenFailure, chain};
+use crate::failure::{OpenFailure, chain, internal};
 
 /// Runs `work` on the blocking pool. Its error or panic is an internal failure.
 pub async fn on_disk<T: Send + 'static, E: Error + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, OpenFailure> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(|panic| OpenFailure::internal(&panic))?;
-    done.map_err(|error| OpenFailure::internal(&error))
+    tokio::task::spawn_blocking(work).await.map_err(internal)?.map_err(internal)
 }
 
 /// Records a fact about a layer's access. A failure only costs another check after a restart.
@@ -66,7 +65,7 @@ pub fn digest_of(task: &Layer) -> Result<Sha256Digest, OpenFailure> {
     let (mut hash, mut buffer) = (Context::new(&SHA256), Buffer::new(MAX_CHUNK_BYTES as usize));
     for at in (0..task.content_bytes()).step_by(buffer.len()) {
         let part = &mut buffer[..(task.content_bytes() - at).min(MAX_CHUNK_BYTES) as usize];
-        task.read_device(part, at).map_err(|error| OpenFailure::internal(&error))?;
+        task.read_device(part, at).map_err(internal)?;
         hash.update(part);
     }
     Ok(Sha256Digest(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")))

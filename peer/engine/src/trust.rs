@@ -164,15 +164,10 @@ impl Trust {
         Ok((index, if is_better { self.signer.sign_again(sealed)? } else { sealed.to_vec() }))
     }
 
-    /// True when a trusted signer has signed this index, which the store has found unchanged.
-    pub fn is_vouched_for(&self, sealed: &[u8]) -> bool {
-        self.believed().know_signer_of(sealed)
-    }
-
-    /// The same of a task that is here. Blocks.
+    /// True when a trusted signer has signed the index of a task that is here, which the store has found unchanged. Blocks.
     pub fn vouches_for(&self, task: &Layer) -> Result<bool, StoreError> {
         // The index of a layer is taken from nobody else.
-        Ok(!task.reference().is_verbatim() || self.is_vouched_for(&task.sealed_index()?))
+        Ok(!task.reference().is_verbatim() || self.believed().know_signer_of(&task.sealed_index()?))
     }
 
     /// An index as others are to have it. What this seed has signed with the key that it made for itself, before it was given the cluster's, is

@@ -17,7 +17,7 @@ use super::{Access, proofs};
 use crate::content::key::{self, KeyKind};
 use crate::content::names::is_of_same_registry;
 use crate::content::{blob_of, is_guarded, is_local, plain_file};
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, unavailable};
 use crate::stored;
 
 /// The node's copy of some content.
@@ -158,7 +158,7 @@ impl Access {
         Err(self.origin_refusal(asked).await.unwrap_or_else(|| {
             let problem =
                 "the origin does not confirm that this URL gives access to the file that the node has cached";
-            OpenFailure::new(FailureCode::Unavailable, problem)
+            unavailable(problem)
         }))
     }
 

@@ -34,11 +34,11 @@ use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
 use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
 use d7y_types::{ChunkHash, Content, FailureCode, FileRef, Moment, PackId, TaskId};
-use lru::LruCache;
 use parking_lot::Mutex;
 
 use self::blocklist::Blocklist;
 use self::shown::Shown;
+use crate::bounded::Lru;
 use crate::clock;
 use crate::config::{EngineConfig, EngineParts, PrivateContent};
 use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
@@ -63,7 +63,7 @@ pub struct Access {
     blocklist: Blocklist,
     shown: Shown,
     /// The names of guarded files whose URL is known to open them.
-    opening_urls: Mutex<LruCache<blake3::Hash, ()>>,
+    opening_urls: Mutex<Lru<blake3::Hash, (), MAX_REMEMBERED>>,
     /// The checks of such URLs that are under way.
     checking_urls: Answers<bool>,
     /// By name, and never by task: anybody can name a task at a registry of his own.
@@ -81,7 +81,7 @@ pub struct Access {
     /// By repository: the last request without a login for a layer that had just arrived, with its time and its answer.
     repositories: Answers<(Moment, TaskId, Option<Visibility>)>,
     /// Small blobs, which lose their mark whenever they are at rest.
-    small_public: Mutex<LruCache<PackId, ()>>,
+    small_public: Mutex<Lru<PackId, (), MAX_REMEMBERED>>,
 }
 
 impl Access {
@@ -96,7 +96,7 @@ impl Access {
             tasks: parts.tasks.clone(),
             blocklist: Blocklist::default(),
             shown: Shown::new(),
-            opening_urls: LruCache::new(MAX_REMEMBERED).into(),
+            opening_urls: Mutex::default(),
             checking_urls: Answers::default(),
             probed,
             ends,
@@ -105,7 +105,7 @@ impl Access {
             probing,
             sources,
             repositories,
-            small_public: LruCache::new(MAX_REMEMBERED).into(),
+            small_public: Mutex::default(),
         })
     }
 
@@ -176,30 +176,6 @@ impl Access {
             }
         };
         self.probed.cell(id_of(name)).get_or_try_init(probe).await.copied()
-    }
-
-    /// True when `fits` accepts a key that the registry of this name gives.
-    async fn is_key_by(&self, name: &Content, fits: impl Fn(AccessKey) -> bool) -> Result<bool, OpenFailure> {
-        for kind in KeyKind::of(name) {
-            if fits(self.trusted_key_by(name, *kind).await?) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// The same for a task that is here.
-    async fn is_key_of(
-        &self,
-        layer: &Arc<Layer>,
-        fits: impl Fn(AccessKey) -> bool,
-    ) -> Result<bool, OpenFailure> {
-        for kind in KeyKind::of(layer.reference()) {
-            if fits(self.key_of(layer, *kind).await?) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// True when the URL in another peer's request opens the guarded file that this peer holds under the name `held`. A URL that
@@ -313,7 +289,7 @@ impl Access {
         if self.is_known_public(layer) {
             return true;
         }
-        let is_public = self.is_given_to_anybody(layer.reference()).await;
+        let is_public = self.is_given_by(&self.origin, layer.reference()).await;
         if is_public {
             self.mark_public(layer).await;
         }
@@ -324,8 +300,10 @@ impl Access {
     async fn are_public(&self, pieces: &Provenance) -> bool {
         match pieces {
             Provenance::Free => true,
-            Provenance::Registry(name) => self.was_anonymous(name) || self.is_given_to_anybody(name).await,
-            Provenance::Unknown(name) => self.is_given_to_anybody(name).await,
+            Provenance::Registry(name) => {
+                self.was_anonymous(name) || self.is_given_by(&self.origin, name).await
+            }
+            Provenance::Unknown(name) => self.is_given_by(&self.origin, name).await,
         }
     }
 
@@ -337,10 +315,6 @@ impl Access {
     }
 
     /// True when the origin gives this content without a login.
-    async fn is_given_to_anybody(&self, name: &Content) -> bool {
-        self.is_given_by(&self.origin, name).await
-    }
-
     async fn is_given_by(&self, origin: &Origin, name: &Content) -> bool {
         let id = id_of(name);
         if let Some(Err(asked)) = self.public.cell(id).get()

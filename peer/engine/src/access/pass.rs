@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use d7y_store::Layer;
 use d7y_transfer::{AccessKey, Channel, Feeder, Open, Opening, Ticket};
-use d7y_types::{Content, FailureCode, TaskId};
+use d7y_types::{Content, FailureCode};
 use tokio::sync::watch;
 
 use super::Access;
 use crate::content::can_be_supplied;
-use crate::failure::{OpenFailure, failed, unavailable};
+use crate::content::key::KeyKind;
+use crate::failure::{OpenFailure, declined, failed};
 use crate::progress::{self, Progress, Provenance, WORKING_EVERY};
 
 /// An asker's right to the task that it opens. A refusal is the last word to it.
@@ -24,7 +25,6 @@ pub enum Pass {
 
 pub struct Check {
     access: Arc<Access>,
-    task: TaskId,
     /// The asker's name for the task. A signed URL in it can stand in for a ticket.
     asked: Content,
     ticket: Option<Ticket>,
@@ -40,11 +40,9 @@ impl Pass {
         if !access.asks_for_tickets() {
             return Self::Member;
         }
-        let (access, task, ticket) = (access.clone(), open.content.task(), open.ticket);
-        let asked = open.content.clone();
+        let (access, asked, ticket) = (access.clone(), open.content.clone(), open.ticket);
         Self::Checked(Box::new(Check {
             access,
-            task,
             asked,
             ticket,
             channel,
@@ -76,7 +74,9 @@ impl Pass {
                 || access.is_opened_by(layer.reference(), &check.asked).await
                 || access.is_public(layer).await
         };
-        check.admit(access.is_key_of(layer, |key| check.has_ticket_of(key)), is_open, send).await
+        check
+            .admit(check.has_ticket(layer.reference(), |kind| access.key_of(layer, kind)), is_open, send)
+            .await
     }
 
     /// True when the asker may have staged pieces and their seals; false while it is not known how they have come.
@@ -103,7 +103,7 @@ impl Pass {
             let is_open =
                 async { access.is_opened_by(name, &check.asked).await || access.are_public(pieces).await };
             let admitting =
-                check.admit(access.is_key_by(name, |key| check.has_ticket_of(key)), is_open, send);
+                check.admit(check.has_ticket(name, |kind| access.trusted_key_by(name, kind)), is_open, send);
             // The index has the key, and may be there before a slow registry has answered.
             let admitted = tokio::select! {
                 admitted = admitting => admitted,
@@ -128,8 +128,19 @@ impl Pass {
 }
 
 impl Check {
-    fn has_ticket_of(&self, key: AccessKey) -> bool {
-        self.ticket.is_some_and(|ticket| key.has_made(ticket, self.task, self.channel))
+    /// True when the asker's ticket is made of one of the keys that open this content.
+    async fn has_ticket<F: Future<Output = Result<AccessKey, OpenFailure>>>(
+        &self,
+        content: &Content,
+        key_of: impl Fn(KeyKind) -> F,
+    ) -> Result<bool, OpenFailure> {
+        for kind in KeyKind::of(content) {
+            let key = key_of(*kind).await?;
+            if self.ticket.is_some_and(|ticket| key.has_made(ticket, self.asked.task(), self.channel)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The key is worked out only for who has a ticket, and the registry asked as anybody only for who has no right one.
@@ -165,6 +176,6 @@ async fn while_asked<T>(work: impl Future<Output = T>, send: &Feeder) -> Result<
         if let Ok(done) = tokio::time::timeout(WORKING_EVERY, &mut work).await {
             return Ok(done);
         }
-        send.send(Opening::Working).await.map_err(|_| unavailable("the requesting peer disconnected"))?;
+        send.send(Opening::Working).await.map_err(|_| declined("the requesting peer disconnected"))?;
     }
 }

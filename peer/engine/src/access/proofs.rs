@@ -17,7 +17,7 @@ use super::Access;
 use crate::content::answers::id_of;
 use crate::content::blob_of;
 use crate::content::names::Asker;
-use crate::failure::{self, OpenFailure};
+use crate::failure::{self, OpenFailure, unavailable};
 use crate::progress::Open;
 use crate::stored;
 
@@ -230,7 +230,7 @@ impl Access {
         let (mut refusal, deadline) = (None, tokio::time::Instant::now() + PROBE_TIMEOUT);
         for Candidate { name, standing, may_be_public, .. } in &private.names {
             let probed = tokio::time::timeout_at(deadline, self.probe(&private.layer, name, *standing)).await;
-            let silent = |_| OpenFailure::new(FailureCode::Unavailable, "the registry does not answer");
+            let silent = |_| unavailable("the registry does not answer");
             match probed.map_err(silent).flatten() {
                 Ok(()) => {
                     self.note_proof(&private.layer, name).await;

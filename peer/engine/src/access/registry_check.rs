@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode};
+use d7y_types::Content;
 use tokio::sync::watch;
 
 use super::Access;
 use crate::content::names::Asker;
-use crate::failure::{OpenFailure, passing};
+use crate::failure::{OpenFailure, passing, unavailable};
 use crate::progress::reporter::Reporter;
 use crate::progress::{Outcome, Progress};
 use crate::stored;
@@ -38,7 +38,7 @@ impl Access {
                 this.look_at_registry(&content, asker, &reporter).await
             };
             let problem = "the check that the registry has the layer was interrupted";
-            let ended = || Err(OpenFailure::new(FailureCode::Unavailable, problem));
+            let ended = || Err(unavailable(problem));
             let looked = tokio::select! {
                 looked = stopping.run_until_cancelled(looking) => looked.unwrap_or_else(ended),
                 () = reporter.deserted() => ended(),
@@ -65,7 +65,7 @@ impl Access {
                 stored::discard(&self.store, Some(known)).await;
             }
             let problem = "an older d7y version cached this layer, so it cannot be checked against the registry; try again";
-            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+            return Err(unavailable(problem));
         }
         tracing::info!(layer = %task, registry = content.host(), "verified that the image's registry has a layer that was cached from another registry");
         Ok(known)

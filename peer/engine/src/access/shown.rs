@@ -6,21 +6,21 @@
 //! digests: who has not got the blob cannot.
 
 use std::collections::HashMap;
-use std::num::NonZeroUsize;
 
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode, OpenFailure, TaskId, registry_host};
-use lru::LruCache;
+use d7y_types::{Content, TaskId, registry_host};
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::watch;
 
+use crate::bounded::Lru;
 use crate::content::names::is_of_same_registry;
+use crate::failure::unavailable;
 use crate::progress::reporter::Reporter;
 use crate::progress::{Outcome, Progress};
 
 /// Of more, a registry shows the layer once more.
-const MAX_SHOWN: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
+const MAX_SHOWN: usize = 65_536;
 
 /// Looks at registries at once.
 const MAX_LOOKS: usize = 1024;
@@ -32,7 +32,7 @@ type Claim = (TaskId, Option<String>);
 /// Beside the registry that each layer came from first.
 #[derive(Debug)]
 pub struct Shown {
-    shown: Mutex<LruCache<Claim, ()>>,
+    shown: Mutex<Lru<Claim, (), MAX_SHOWN>>,
     /// The checks in progress: many askers cost a registry one check.
     looking: Mutex<HashMap<Claim, watch::Receiver<Progress>>>,
     /// So that nobody knows which part he is asked for, however often he tries.
@@ -41,8 +41,7 @@ pub struct Shown {
 
 impl Shown {
     pub fn new() -> Self {
-        let shown = Mutex::new(LruCache::new(MAX_SHOWN));
-        Self { shown, looking: Mutex::default(), salt: rand::rng().random() }
+        Self { shown: Mutex::default(), looking: Mutex::default(), salt: rand::rng().random() }
     }
 
     /// True when the layer came from the named registry, or that registry has shown it. For a file, each asker has asked its host.
@@ -59,7 +58,7 @@ impl Shown {
         let (progress, reporter) = Reporter::new(false);
         if looking.len() >= MAX_LOOKS {
             let busy = "too many layer checks at registries are in progress; try again";
-            reporter.end(Outcome::Failed(OpenFailure::new(FailureCode::Unavailable, busy)));
+            reporter.end(Outcome::Failed(unavailable(busy)));
             return (progress, None);
         }
         looking.insert(claim(content), progress.clone());

@@ -3,11 +3,11 @@
 //! A refusal here has the code `Unavailable`, on which `d7y get` reads the origin with the user's own rights.
 
 use d7y_origin::{FileAccess, TreeProtocol};
-use d7y_types::{Content, FailureCode, FileRef};
+use d7y_types::{Content, FileRef};
 
 use super::Access;
 use crate::content::is_guarded;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, unavailable};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requester {
@@ -40,7 +40,7 @@ pub async fn admit(access: &Access, file: &FileRef, reach: &FileAccess) -> Resul
     } else {
         return Ok(());
     };
-    Err(OpenFailure::new(FailureCode::Unavailable, problem))
+    Err(unavailable(problem))
 }
 
 /// Ties a download that is not shared to the whole URL, including its signature. It then needs no proof, which a link that is valid for

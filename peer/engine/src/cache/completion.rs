@@ -72,7 +72,7 @@ struct Watched {
 impl Completer {
     pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
         let (openings, (_, downloader), (layers, pulled, incomplete)) =
-            (opener.clone(), opener.parts(), Default::default());
+            (opener.clone(), opener.owners(), Default::default());
         let images = Arc::new(Images::open(store.clone(), opener.mirrored_blobs(), move |layer| {
             openings.is_opening(layer)
         }));

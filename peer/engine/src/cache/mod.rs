@@ -13,14 +13,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
 use d7y_peer_core::TaskEvent;
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{DiskState, Hold, InUse, Layer, Page, Removed, Room, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
 
-use crate::cluster::Cluster;
 use crate::config::EngineParts;
 use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
@@ -32,8 +30,7 @@ pub const CHECK_STORE_EVERY: Duration = Duration::from_secs(2);
 
 pub struct Cache {
     store: Arc<Store>,
-    cluster: Arc<Cluster>,
-    tasks: Tasks,
+    parts: EngineParts,
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
 }
@@ -48,8 +45,8 @@ pub enum FileChange {
 
 impl Cache {
     pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
-        let (cluster, tasks, (_, downloader)) = (parts.cluster.clone(), parts.tasks.clone(), opener.parts());
-        Arc::new(Self { store: store.clone(), cluster, tasks, opener: opener.clone(), downloader })
+        let (_, downloader) = opener.owners();
+        Arc::new(Self { store: store.clone(), parts: parts.clone(), opener: opener.clone(), downloader })
     }
 
     pub fn disk_state(&self) -> DiskState {
@@ -102,7 +99,7 @@ impl Cache {
         before.iter().filter(|task| !tasks.contains(task)).for_each(|task| drop(self.store.layer(*task)));
         tasks.retain(|task| !before.contains(task));
         let this = self.clone();
-        self.tasks.detach("engage pinned layers", async move {
+        self.parts.tasks.detach("engage pinned layers", async move {
             for layer in tasks.into_iter().filter_map(|task| this.store.layer(task)) {
                 // A mounted layer keeps its index in memory, because the file may be damaged when it is needed.
                 let _ = this.downloader.wake(&layer).await;
@@ -145,7 +142,7 @@ impl Cache {
         let removed = stored::on_disk(move || store.budget().remove_unused(task, own_holds)).await?;
         if let Removed::Freed(bytes @ 1..) = removed {
             tracing::info!(%task, bytes, "removed preheated content from the cache");
-            self.cluster.announce(task, State::None);
+            self.parts.cluster.announce(task, State::None);
         }
         Ok(removed)
     }

@@ -1,22 +1,22 @@
 //! Answers of registries about a task under one of its names, asked for once.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use d7y_types::Content;
-use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::bounded::Lru;
+
 /// Of more, a registry is asked once more.
-pub const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+pub const MAX_REMEMBERED: usize = 16_384;
 
 /// Answers of which each is worked out once, however many wait for it.
-pub struct Answers<T>(Mutex<LruCache<blake3::Hash, Arc<OnceCell<T>>>>);
+pub struct Answers<T>(Mutex<Lru<blake3::Hash, Arc<OnceCell<T>>, MAX_REMEMBERED>>);
 
 impl<T> Default for Answers<T> {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_REMEMBERED)))
+        Self(Mutex::default())
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::content::OriginReads;
-use crate::failure::{OpenFailure, of_origin};
+use crate::failure::{OpenFailure, internal, of_origin};
 use crate::metrics::Source;
 use crate::progress::meter::Meter;
 
@@ -167,7 +167,7 @@ impl Body {
                 (Ok(0), _) => break,
                 (Ok(bytes), _) => filled += bytes,
                 (Err(_), Some(origin)) => return Err(of_origin(origin)),
-                (Err(error), None) => return Err(OpenFailure::internal(&error)),
+                (Err(error), None) => return Err(internal(error)),
             }
         }
         Ok(filled)
@@ -210,8 +210,7 @@ impl Read for Body {
 impl OriginReads {
     /// Counts bytes from an origin in the metrics, and waits as the rate limits require.
     pub(super) async fn count_origin_bytes(&self, task: TaskId, bytes: usize) {
-        self.metrics.received(Source::origin, bytes as u64);
-        self.metrics.tally.received(task, Source::origin, bytes as u64);
+        self.metrics.received_of(task, Source::origin, bytes as u64);
         self.rates.back_to_source.pay(bytes).await;
         self.rates.pay(task, bytes as u64).await;
     }
@@ -250,6 +249,6 @@ impl OriginReads {
             }
         }
         drop(parts);
-        work.await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+        work.await.map_err(internal)?
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_chassis::tasks::Tasks;
 use d7y_peer_core::policy::COLD_REQUESTS;
 use d7y_peer_core::{ColdRanges, ColdUpload, DiskWaits, ReadRuns};
 use d7y_store::{FrameLocation, Layer};
@@ -22,13 +21,11 @@ use super::OriginReads;
 use super::names::Asker;
 use super::pieces::PieceReader;
 use crate::clock;
-use crate::cluster::seeds::SeedBook;
+use crate::config::EngineParts;
 
 pub struct ColdReads {
     reads: OriginReads,
-    tasks: Tasks,
-    seeds: Arc<SeedBook>,
-    peer_id: Arc<str>,
+    parts: EngineParts,
     requests: Semaphore,
     state: Mutex<ColdState>,
     /// Notified when a range has arrived or failed.
@@ -43,10 +40,9 @@ struct ColdState {
 }
 
 impl ColdReads {
-    pub fn new(reads: &OriginReads, tasks: &Tasks, seeds: &Arc<SeedBook>, peer_id: &Arc<str>) -> Arc<Self> {
-        let (reads, tasks, seeds, peer_id) = (reads.clone(), tasks.clone(), seeds.clone(), peer_id.clone());
+    pub fn new(reads: &OriginReads, parts: &EngineParts) -> Arc<Self> {
         let (requests, (state, settled)) = (Semaphore::new(COLD_REQUESTS), Default::default());
-        Arc::new(Self { reads, tasks, seeds, peer_id, requests, state, settled })
+        Arc::new(Self { reads: reads.clone(), parts: parts.clone(), requests, state, settled })
     }
 
     /// A node has said that a program waits for the pieces of a file.
@@ -118,14 +114,14 @@ impl ColdReads {
         while let Some(pieces) = state.ranges.begin(&upload, may_read, clock::now()) {
             self.reads.second_reads.note(layer, pieces.clone());
             let fetch = self.clone().fetch(reader.clone(), layer.clone(), pieces);
-            self.tasks.background("read a cold range", fetch);
+            self.parts.tasks.background("read a cold range", fetch);
         }
     }
 
     fn reader_of(&self, layer: &Layer) -> Option<PieceReader> {
         // With several seeds, each would cost the origin a copy.
-        (self.reads.may_read_twice(layer.reference()) && self.seeds.is_owner(&self.peer_id, layer.digest()))
-            .then_some(())?;
+        let is_owner = || self.parts.seeds.is_owner(self.parts.identity.name(), layer.digest());
+        (self.reads.may_read_twice(layer.reference()) && is_owner()).then_some(())?;
         let name = self.reads.names.of(layer.reference()).into_iter().find(|name| name.refusal.is_none())?;
         let Content::File(file) = &name.content else { return None };
         let asker = if name.is_hearsay { Asker::Peer } else { Asker::Local };

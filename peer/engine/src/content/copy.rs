@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_store::{Layer, Staging};
-use d7y_types::{FailureCode, FileRef};
+use d7y_types::FileRef;
 
 use super::body::Stream;
 use super::file::{FileRead, kept_not};
 use super::{OriginReads, stage};
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, internal, unavailable};
 use crate::pipeline::FileDigest;
 use crate::progress::reporter::Reporter;
 
@@ -36,10 +36,9 @@ impl OriginReads {
                 // containerd needs the blob most when d7y does not support the layer.
                 if !is_verified.load(Ordering::Acquire) {
                     let hash = digest_of(&staging, reference.version.bytes.unwrap_or(0));
-                    pieces.hash = Some(hash.map_err(|error| OpenFailure::internal(&error))?);
+                    pieces.hash = Some(hash.map_err(internal)?);
                 }
-                let wrong =
-                    || OpenFailure::new(FailureCode::Unavailable, "the copy does not match its digest");
+                let wrong = || unavailable("the copy does not match its digest");
                 this.finish(pieces, &reference)?.ok_or_else(wrong)
             });
             stored.inspect_err(|_| drop(staging.truncate(0)))

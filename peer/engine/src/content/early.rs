@@ -33,7 +33,7 @@ impl OriginReads {
     ) -> Option<Arc<EarlyPieces>> {
         let (layout, reader, task) = (
             self.early_layout(staging)?,
-            self.piece_reader(file, access).filter(|it| it.parts().has_one_content())?,
+            self.piece_reader(file, access).filter(|it| it.parts.has_one_content())?,
             file.task(),
         );
         // The download pays the rate limit for these bytes only when it takes them, so only a few may run ahead of a limit.
@@ -60,7 +60,7 @@ impl OriginReads {
         let source = move |numbers: Range<u32>| {
             // Storage gets a request for each piece, and any other server one for all.
             let (step, end) =
-                (if origin.parts().is_at_storage() { 1 } else { EARLY_GROUP_PIECES }, numbers.end);
+                (if origin.parts.is_at_storage() { 1 } else { EARLY_GROUP_PIECES }, numbers.end);
             let runs = numbers.step_by(step as usize).map(move |first| first..end.min(first + step));
             let pieces = stream::iter(runs).map(read.clone()).buffer_unordered(EARLY_GROUP_PIECES as usize);
             pieces.flat_map(|pieces| stream::iter(pieces.unwrap_or_default())).boxed()

@@ -17,7 +17,7 @@ use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
 use crate::content::names::Name;
 use crate::content::{OriginReads, is_guarded, stage};
-use crate::failure::{self, OpenFailure};
+use crate::failure::{self, OpenFailure, internal, unavailable};
 use crate::pipeline::{FileDigest, FilePieces, wait_for_room};
 use crate::progress::Provenance;
 use crate::progress::reporter::Reporter;
@@ -89,11 +89,11 @@ impl OriginReads {
         for reply in 1.. {
             let staging = stage(&self.store, &content).await?;
             if !is_resumable(&file.version, file.digest) {
-                staging.truncate(0).map_err(|error| OpenFailure::internal(&error))?;
+                staging.truncate(0).map_err(internal)?;
             }
             let begun = staging.clone();
             let resumed = reporter.meter.spawn_blocking(move || FileRead::resume(begun)).await;
-            let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
+            let mut pieces = resumed.map_err(internal)??;
             staging.allow_discards(self.may_read_twice(&content));
             reporter.staging(&staging);
             if pieces.bytes > 0 {
@@ -130,7 +130,7 @@ impl OriginReads {
                 Ok(None) => "the downloaded file does not match the requested digest",
             };
             // Pieces of an earlier read may be what is wrong.
-            staging.truncate(0).map_err(|error| OpenFailure::internal(&error))?;
+            staging.truncate(0).map_err(internal)?;
             self.metrics.bad_replies.inc();
             if reply >= replies {
                 let is_proven = reply >= REPLIES;
@@ -175,18 +175,19 @@ impl OriginReads {
         };
         let bytes = file.version.bytes.unwrap_or_default();
         let reports = reporter.clone();
-        let mut writes = self.writes(&pieces, move |_| reports.working());
+        let mut writes =
+            FilePieces::new(&self.store, &pieces.staging, &self.workers, move |_| reports.working());
         let mut read = || {
             while pieces.bytes < bytes {
                 let mut buffer = Buffer::new(piece_bytes(&file.version) as usize);
                 if reporter.given_up.is_cancelled() {
-                    return Err(OpenFailure::new(FailureCode::Unavailable, "the import was cancelled"));
+                    return Err(unavailable("the import was cancelled"));
                 }
                 let length = (bytes - pieces.bytes).min(buffer.len() as u64) as usize;
                 from.read_exact_at(&mut buffer[..length], pieces.bytes).map_err(|error| {
                     match error.kind() {
                         io::ErrorKind::UnexpectedEof => changed(),
-                        _ => OpenFailure::internal(&error),
+                        _ => internal(error),
                     }
                 })?;
                 writes.push(pieces.add(buffer, length)).map_err(kept_not)?;
@@ -195,7 +196,7 @@ impl OriginReads {
         };
         let read = read();
         writes.flush().map_err(kept_not).and(read)?;
-        if from.read_at(&mut [0], bytes).map_err(|error| OpenFailure::internal(&error))? > 0 {
+        if from.read_at(&mut [0], bytes).map_err(internal)? > 0 {
             return Err(changed());
         }
         let task = self.finish(pieces, file)?.ok_or_else(changed)?;
@@ -221,7 +222,7 @@ impl OriginReads {
         let stream = match file.blob() {
             Some(blob) => {
                 let origin = self.origin.for_access(access).map_err(|error| failure::of_origin(&error))?;
-                RangedBlob::open(&origin, &blob, from, ranges.connections.or(self.layer_connections))
+                RangedBlob::open(&origin, &blob, from, ranges.connections.or(self.config.layer_connections))
                     .await
                     .map(|blob| Stream::Ranges(blob.into_stream()))
             }
@@ -242,7 +243,7 @@ impl OriginReads {
         reporter: &Reporter,
     ) -> Result<(), OpenFailure> {
         let (staging, trust, reports) = (pieces.staging.clone(), self.trust.clone(), reporter.clone());
-        let mut writes = self.writes(pieces, move |count| {
+        let mut writes = FilePieces::new(&self.store, &pieces.staging, &self.workers, move |count| {
             reports.staged(count);
             // Programs on other nodes get only what is signed.
             reports.sealed(
@@ -252,16 +253,6 @@ impl OriginReads {
         });
         let read = Self::cut_pieces(pieces, file, body, reporter, &mut writes);
         writes.flush().map_err(kept_not).and(read)
-    }
-
-    fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {
-        FilePieces::new(
-            self.store.clone(),
-            pieces.staging.clone(),
-            pieces.staging.end(),
-            &self.workers,
-            written,
-        )
     }
 
     fn cut_pieces(
@@ -329,14 +320,13 @@ pub(super) struct FileRead {
 impl FileRead {
     /// Takes over what an earlier read has left and the disk has kept.
     pub fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
-        let failed = |error: StoreError| OpenFailure::internal(&error);
-        staging.keep_proven().map_err(failed)?;
+        staging.keep_proven().map_err(internal)?;
         let last = staging.last();
         let hash = Some(FileDigest::new());
         let mut this = Self { hash, bytes: 0, piece_bytes: None, overlap: None, staging };
         while this.count() < this.staging.len() {
             let Some((_, data)) = this.staging.read_verified(this.count()) else {
-                this.staging.truncate(this.count()).map_err(failed)?;
+                this.staging.truncate(this.count()).map_err(internal)?;
                 break;
             };
             // The last piece is requested again, because it may not be whole. It stays staged, or every refused request would cost one.
@@ -349,7 +339,7 @@ impl FileRead {
         }
         this.overlap = last.filter(|last| last.device_range().offset == this.bytes && this.bytes > 0);
         if this.overlap.is_none() {
-            this.staging.truncate(this.count()).map_err(failed)?;
+            this.staging.truncate(this.count()).map_err(internal)?;
         }
         Ok(this)
     }
@@ -386,12 +376,12 @@ impl FileRead {
 
 pub(super) fn kept_not(error: StoreError) -> OpenFailure {
     match error {
-        StoreError::Full(Shortage::Floor) => OpenFailure::new(FailureCode::Unavailable, error.to_string()),
+        StoreError::Full(Shortage::Floor) => unavailable(error),
         StoreError::Full(_) => {
             let problem =
                 "this peer's store has no free space for the file; free disk space or raise store.limit";
-            OpenFailure::new(FailureCode::Unavailable, problem)
+            unavailable(problem)
         }
-        other => OpenFailure::internal(&other),
+        other => internal(other),
     }
 }

@@ -9,7 +9,7 @@ use d7y_image::{
     rebuild_layer,
 };
 use d7y_memory::Reserved;
-use d7y_origin::{BlobStream, Origin, RangedBlob};
+use d7y_origin::{Origin, RangedBlob};
 use d7y_peer_core::Reread;
 use d7y_peer_core::policy::REPLIES;
 use d7y_store::{Layer, Scratch};
@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 
 use crate::content::body::{Body, Stream};
 use crate::content::{OriginReads, stage};
-use crate::failure::{self, OpenFailure};
+use crate::failure::{self, OpenFailure, internal};
 use crate::fetch::Fetcher;
 use crate::pipeline::sinks::{MissingSink, StagingSink};
 use crate::progress::Provenance;
@@ -164,7 +164,12 @@ impl OriginReads {
         }
         for reply in 1.. {
             let Some(sink) = self.missing_sink(layer, fetcher, needed.start..end)? else { break };
-            let blob = self.open_reply(name, reply).await?.into();
+            // After a bad reply the registry itself is asked, past its mirrors.
+            let blob = match reply {
+                1 => self.origin.open_blob(name, 0).await,
+                _ => self.origin.open_blob_at_registry(name).await,
+            };
+            let blob = blob.map_err(|error| failure::of_origin(&error))?.into();
             let (built, MissingSink { other_chunks, is_done, .. }) =
                 self.read_reply_again(sink, name, blob).await?;
             let failure = match built {
@@ -225,7 +230,7 @@ impl OriginReads {
         Ok(Some(MissingSink {
             last,
             layer: layer.clone(),
-            chunks: layer.chunks().map_err(|error| OpenFailure::internal(&error))?,
+            chunks: layer.chunks().map_err(internal)?,
             store: self.store.clone(),
             fetcher: fetcher.clone(),
             is_part: false,
@@ -246,11 +251,11 @@ impl OriginReads {
         self.pump(name.task(), blob, &Meter::default(), work).await
     }
 
-    /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections, and which a node may supply.
+    /// Opens the blob of a layer without an index, whose first reply may come over several connections, and which a node may supply.
     async fn open_first(&self, layer: &LayerRef, reply: u32, meter: &Meter) -> Result<Stream, OpenFailure> {
         let own = async |origin: Origin| match reply {
             1 => {
-                let blob = RangedBlob::open(&origin, layer, 0, self.layer_connections).await?;
+                let blob = RangedBlob::open(&origin, layer, 0, self.config.layer_connections).await?;
                 meter.lacks_ranges.store(blob.lacks_ranges(), Ordering::Relaxed);
                 Ok(self.own_until_refused(layer, blob))
             }
@@ -264,21 +269,12 @@ impl OriginReads {
         })
     }
 
-    /// After a bad reply the registry itself is asked, past its mirrors.
-    async fn open_reply(&self, layer: &LayerRef, reply: u32) -> Result<BlobStream, OpenFailure> {
-        let blob = match reply {
-            1 => self.origin.open_blob(layer, 0).await,
-            _ => self.origin.open_blob_at_registry(layer).await,
-        };
-        blob.map_err(|error| failure::of_origin(&error))
-    }
-
     fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> (BuildOptions, Arc<Reserved>) {
         let (mut options, memory) = (BuildOptions::default(), self.origin.memory());
         let more =
             (layer.size / BYTES_PER_WORKER).min((memory.free_bytes() / WORKER_BYTES).saturating_sub(2));
         let (workers, zstd_level) =
-            (options.workers.min(2 + more as usize), (!is_uncompressed).then_some(self.zstd_level));
+            (options.workers.min(2 + more as usize), (!is_uncompressed).then_some(self.config.zstd_level));
         let checkpoint_every =
             (layer.size / CHECKPOINTS).clamp(LEAST_CHECKPOINT_BYTES, options.checkpoint_every);
         let reserved = Arc::new(memory.reserve(workers as u64 * WORKER_BYTES));

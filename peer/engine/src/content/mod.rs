@@ -41,13 +41,13 @@ use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRe
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
-use crate::config::EngineParts;
+use crate::config::{EngineConfig, EngineParts};
 use crate::content::body::Stream;
 use crate::content::names::{Asker, Name, Names};
 use crate::content::ranges::Ranges;
 use crate::content::slots::ReadSlots;
 use crate::content::suppliers::Suppliers;
-use crate::failure::{self, OpenFailure};
+use crate::failure::{self, OpenFailure, internal};
 use crate::fetch::Fetcher;
 use crate::metrics::Metrics;
 use crate::pipeline::Workers;
@@ -73,10 +73,7 @@ pub struct OriginReads {
     pub slots: Arc<ReadSlots>,
     pub suppliers: Arc<Suppliers>,
     second_reads: Arc<second::SecondReads>,
-    /// True when the peers of other machines reach this one.
-    is_reachable: bool,
-    pub zstd_level: i32,
-    pub layer_connections: Option<usize>,
+    config: EngineConfig,
     /// Receives a copy of the registry's first response for a layer.
     pub blob_copy: Option<BlobCopy>,
 }
@@ -112,9 +109,7 @@ impl OriginReads {
             slots: Arc::default(),
             suppliers: Arc::default(),
             second_reads: Arc::default(),
-            is_reachable: config.reachable,
-            zstd_level: config.zstd_level,
-            layer_connections: config.layer_connections,
+            config,
             blob_copy: None,
         }
     }
@@ -122,7 +117,7 @@ impl OriginReads {
     /// A registry that only another machine has named must not lead to addresses that only this machine reaches.
     pub fn named_by(&self, asker: Asker) -> Self {
         let mut reads = self.clone();
-        if asker == Asker::Peer && self.is_reachable {
+        if asker == Asker::Peer && self.config.reachable {
             reads.origin = Arc::new(reads.origin.for_strangers());
         }
         reads
@@ -149,8 +144,8 @@ impl OriginReads {
 
     /// Signs an index that this peer has built, and stores it with the staged pieces. Blocks.
     fn sign_and_commit(&self, staging: &Staging, index: &LayerIndex) -> Result<Arc<Layer>, OpenFailure> {
-        let sealed = self.trust.seal(index).map_err(|error| OpenFailure::internal(&error))?;
-        self.store.commit(staging, index, &sealed).map_err(|error| OpenFailure::internal(&error))
+        let sealed = self.trust.seal(index).map_err(internal)?;
+        self.store.commit(staging, index, &sealed).map_err(internal)
     }
 
     /// Tells the nodes that a blob waits behind others of its repository, here or at the registry. Otherwise their

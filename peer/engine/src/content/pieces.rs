@@ -10,13 +10,13 @@ use d7y_store::Layer;
 use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef};
 
 use super::OriginReads;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, internal};
 use crate::progress::early::Layout;
 
 #[derive(Clone)]
 pub(super) struct PieceReader {
     reads: OriginReads,
-    parts: FileParts,
+    pub parts: FileParts,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,10 +60,6 @@ impl OriginReads {
 }
 
 impl PieceReader {
-    pub fn parts(&self) -> &FileParts {
-        &self.parts
-    }
-
     /// Reads at least one piece with one request. Each is padded to whole blocks, and comes with its record.
     pub async fn read(&self, layout: Layout, numbers: Range<u32>) -> Result<Vec<(Chunk, Bytes)>, PieceError> {
         let range = layout.span(&numbers);
@@ -74,12 +70,12 @@ impl PieceReader {
             let data = Bytes::from_owner(ReservedBytes { data, _memory: memory });
             data.chunks(layout.piece_bytes as usize).map(|it| (record_of(it), data.slice_ref(it))).collect()
         };
-        Ok(tokio::task::spawn_blocking(cut).await.map_err(|panic| OpenFailure::internal(&panic))?)
+        Ok(tokio::task::spawn_blocking(cut).await.map_err(internal)?)
     }
 
     /// The same for a file whose index is known. The pieces are counted, and verified against it.
     pub async fn read_verified(&self, file: &Layer, numbers: Range<u32>) -> Result<Vec<Bytes>, PieceError> {
-        let chunks = file.chunks().map_err(|error| OpenFailure::internal(&error))?;
+        let chunks = file.chunks().map_err(internal)?;
         let layout = layout_of(file, &chunks);
         let pieces = self.read(layout, numbers.clone()).await?;
         self.reads.count_origin_bytes(file.digest(), layout.span(&numbers).length as usize).await;

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::content::answers::{Answers, id_of};
 use crate::content::names::{self, Names};
-use crate::failure::{self, OpenFailure};
+use crate::failure::{self, OpenFailure, internal};
 use crate::metrics::{Metrics, Source};
 use crate::rates::Rates;
 
@@ -39,8 +39,7 @@ impl Ranges {
     }
 
     async fn count(&self, layer: &LayerRef, bytes: &[u8]) {
-        self.metrics.received(Source::origin, bytes.len() as u64);
-        self.metrics.tally.received(layer.task(), Source::origin, bytes.len() as u64);
+        self.metrics.received_of(layer.task(), Source::origin, bytes.len() as u64);
         self.rates.back_to_source.pay(bytes.len()).await;
     }
 
@@ -119,7 +118,7 @@ impl Ranges {
             }
             let _ = reply.send(read.map_err(|error| failure::of_origin(&error))?);
         }
-        parser.await.map_err(|panic| OpenFailure::internal(&panic))
+        parser.await.map_err(internal)
     }
 
     async fn read_ztoc(
@@ -135,6 +134,6 @@ impl Ranges {
         let spec = layer.clone();
         let parser =
             tokio::task::spawn_blocking(move || index_of_ztoc(&spec, &ztoc, &BuildOptions::default()));
-        parser.await.map_err(|panic| OpenFailure::internal(&panic))
+        parser.await.map_err(internal)
     }
 }

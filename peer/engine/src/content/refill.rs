@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::pieces::{PieceError, PieceReader, check, layout_of};
 use crate::content::OriginReads;
 use crate::content::body::Body;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, internal};
 use crate::fetch::Fetcher;
 use crate::pipeline::{keep_verified, wait_for_room};
 use crate::progress::meter::Meter;
@@ -50,7 +50,7 @@ impl Refill {
             task.has_discarded() || (1..task.chunk_count()).filter(begins_gap).nth(FEW_GAPS).is_some();
         for mut pieces in [wanted.clone(), 0..wanted.start] {
             if let Some(reader) =
-                reads.piece_reader(file, access).filter(|it| is_scattered && it.parts().has_one_content())
+                reads.piece_reader(file, access).filter(|it| is_scattered && it.parts.has_one_content())
             {
                 match Box::pin(self.by_ranges(reader, pieces.clone())).await? {
                     None => continue,
@@ -65,7 +65,7 @@ impl Refill {
                 let last = pieces.clone().rfind(|number| is_scattered && !task.has_data(*number));
                 let span = gap.start..last.map_or(gap.end, |last| last + 1);
                 pieces.start = span.end;
-                let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
+                let chunks = task.chunks().map_err(internal)?;
                 let from = layout_of(task, &chunks).span(&span).offset;
                 let (stream, refill) =
                     (reads.open_file(file, access, from, RangeUse::default()).await?, self.clone());
@@ -92,7 +92,7 @@ impl Refill {
         reader: PieceReader,
         mut pieces: Range<u32>,
     ) -> Result<Option<OriginError>, OpenFailure> {
-        let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
+        let chunks = self.file.chunks().map_err(internal)?;
         let range_bytes =
             second_range_bytes(self.reads.store.disk_state().limit_bytes).max(LEAST_REFILL_BYTES);
         let next_range = || {
@@ -103,7 +103,7 @@ impl Refill {
         };
         let mut ranges = stream::iter(std::iter::from_fn(next_range)).buffered(REFILL_RANGES);
         while let Some(read) = ranges.next().await {
-            let (gap, data) = match read.map_err(|panic| OpenFailure::internal(&panic))? {
+            let (gap, data) = match read.map_err(internal)? {
                 (gap, Ok(data)) => (gap, data),
                 (_, Err(PieceError::Origin(error))) => return Ok(Some(error)),
                 (_, Err(PieceError::Final(failure))) => return Err(failure),
@@ -111,14 +111,14 @@ impl Refill {
             let this = self.clone();
             let keep =
                 move || gap.zip(data).try_for_each(|(number, piece): (u32, Bytes)| this.keep(number, &piece));
-            tokio::task::spawn_blocking(keep).await.map_err(|panic| OpenFailure::internal(&panic))??;
+            tokio::task::spawn_blocking(keep).await.map_err(internal)??;
         }
         Ok(None)
     }
 
     /// Blocks.
     fn by_body(&self, pieces: Range<u32>, mut body: Body) -> Result<(), OpenFailure> {
-        let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
+        let chunks = self.file.chunks().map_err(internal)?;
         for (number, chunk) in pieces.clone().zip(&chunks[pieces.start as usize..]) {
             let mut data = Buffer::new(chunk.bytes() as usize);
             let filled = body.fill(&mut data)?;
@@ -136,7 +136,7 @@ impl Refill {
         reads.second_reads.note(file, number..number + 1);
         if !file.has_data(number) {
             let uncached = keep_verified(&reads.store, file, number, Some(verified), verified);
-            let uncached = uncached.map_err(|error| OpenFailure::internal(&error))?;
+            let uncached = uncached.map_err(internal)?;
             fetcher.settled_from_origin(file, number, uncached);
         }
         Ok(())

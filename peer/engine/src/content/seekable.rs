@@ -8,7 +8,7 @@ use d7y_types::LayerRef;
 
 use crate::content::answers::id_of;
 use crate::content::{OriginReads, stage};
-use crate::failure::{self, OpenFailure};
+use crate::failure::{self, OpenFailure, internal};
 use crate::metrics::opened;
 use crate::progress::reporter::Reporter;
 
@@ -40,6 +40,6 @@ impl OriginReads {
         let _ = self.ranges.with_metadata.cell(id_of(&layer.into())).set(());
         let (this, staging) = (self.clone(), stage(&self.store, &layer.into()).await?);
         let commit = move || this.sign_and_commit(&staging, &index);
-        tokio::task::spawn_blocking(commit).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+        tokio::task::spawn_blocking(commit).await.map_err(internal)?
     }
 }

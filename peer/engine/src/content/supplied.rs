@@ -237,7 +237,8 @@ impl Download {
             };
             let origin = Origin::clone(&reads.origin).hurried();
             *source = None;
-            let opening = RangedBlob::open_at(&origin, layer, &url, rest.offset, reads.layer_connections);
+            let opening =
+                RangedBlob::open_at(&origin, layer, &url, rest.offset, reads.config.layer_connections);
             let blob = timeout(SLOW_FAILURE, opening).await.map_err(|_| "the lent URL does not answer")?;
             *source = Some(Supplying::Url(blob.map_err(|error| chain(&error))?.into_stream()));
         }
@@ -249,10 +250,13 @@ impl Download {
 }
 
 impl OriginReads {
-    /// Answers a seed's requests for the layer's blob on one connection. The node reads with its own login and registry settings.
-    pub async fn supply(&self, supply: Supply, content: &Content) {
-        let Content::Layer(layer) = content else { return };
-        supply.answer(|wanted| self.answer(layer.clone(), wanted)).await;
+    /// Answers a seed's requests for the layer's blob on one connection, for as long as it is polled.
+    /// The node reads with its own login and registry settings.
+    pub async fn supply(&self, supply: Option<Supply>, content: &Content) -> std::convert::Infallible {
+        if let (Some(supply), Content::Layer(layer)) = (supply, content) {
+            supply.answer(|wanted| self.answer(layer.clone(), wanted)).await;
+        }
+        std::future::pending().await
     }
 
     /// With `skips_mirrors`, the whole blob is read from the registry itself if that can be reached.
@@ -274,7 +278,7 @@ impl OriginReads {
                 true if skips_mirrors && range.offset == 0 => {
                     parts_of(this.origin.open_blob_at_registry(&layer).await?)
                 }
-                true => RangedBlob::open(&this.origin, &layer, range.offset, this.layer_connections)
+                true => RangedBlob::open(&this.origin, &layer, range.offset, this.config.layer_connections)
                     .await?
                     .into_stream(),
                 false => {

@@ -20,11 +20,11 @@ pub struct Suppliers {
     offers: Mutex<HashMap<TaskId, Vec<NodeOffer>>>,
     offered: Notify,
     /// Until when nodes are asked first, by registry and repository. An empty repository stands for all.
-    needed: Mutex<Lru<(String, String), Instant, { MAX_REMEMBERED.get() }>>,
+    needed: Mutex<Lru<(String, String), Instant, MAX_REMEMBERED>>,
     /// The last supply of each blob, by its name. Any member can cause one, so it says nothing about other blobs until it is verified.
-    supplies: Mutex<Lru<blake3::Hash, SuppliedBlob, { MAX_REMEMBERED.get() }>>,
+    supplies: Mutex<Lru<blake3::Hash, SuppliedBlob, MAX_REMEMBERED>>,
     /// The time at which each node last supplied wrong bytes.
-    faults: Mutex<Lru<Arc<str>, Instant, { MAX_REMEMBERED.get() }>>,
+    faults: Mutex<Lru<Arc<str>, Instant, MAX_REMEMBERED>>,
     /// Every repository that a node has supplied, possibly with its login.
     supplied: LoggedIn,
 }

@@ -52,6 +52,11 @@ impl Engaged {
 }
 
 impl FetchContext {
+    /// Tells the scheduler how much of a task is here.
+    pub fn announce(&self, layer: &Layer) {
+        self.cluster.announce(layer.digest(), inventory_state(layer));
+    }
+
     /// True when a piece need not be fetched, as far as is known. A node counts what can be mounted, a seed what can be passed on.
     pub fn counts_on(&self, layer: &Layer, number: u32) -> bool {
         match self.role {

@@ -6,7 +6,6 @@ use d7y_transfer::{AccessKey, Client};
 use d7y_types::{Lane, PackId, TaskId};
 
 use super::FetchLoop;
-use super::context::inventory_state;
 use super::context::stock;
 use super::handle::{FetchError, Job, ReadKind, Work};
 use crate::clock;
@@ -59,18 +58,16 @@ impl FetchLoop {
             Action::Release(reader) => self.release(reader),
             Action::Dismiss(reader) => drop(self.waiters.remove(&reader)),
             Action::Refuse(reader, failure) => {
-                let _ = self
-                    .waiters
-                    .remove(&reader)
-                    .map(|waiter| waiter.reply.send(Err(FetchError::Refused(failure))));
+                if let Some(waiter) = self.waiters.remove(&reader) {
+                    let _ = waiter.reply.send(Err(FetchError::Refused(failure)));
+                }
             }
             Action::TakeStock => self.take_stock(),
             Action::Resign(task) => {
                 self.context.cluster.announce(task, State::Failed);
-                self.entries
-                    .get(&task)
-                    .into_iter()
-                    .for_each(|entry| self.context.cluster.announce(task, inventory_state(&entry.layer)));
+                if let Some(entry) = self.entries.get(&task) {
+                    self.context.announce(&entry.layer);
+                }
             }
             Action::LetGo(task) => self.let_go(task),
             Action::Errand(task, errand) => {
@@ -144,7 +141,7 @@ impl FetchLoop {
         self.context.engaged.remove(task);
         self.links.unbind(entry.layer.pack());
         if self.context.store.holds(&entry.layer) {
-            self.context.cluster.announce(task, inventory_state(&entry.layer));
+            self.context.announce(&entry.layer);
         }
     }
 

@@ -8,7 +8,7 @@ use d7y_image::Spans;
 use d7y_peer_core::{Errand, Event, Kind, Order, Parent, ParentId, Reread, SpanRead, TaskEvent};
 use d7y_store::{Layer, StoreError};
 use d7y_transfer::Client;
-use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
+use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::content::slots::Slot;
@@ -236,17 +236,6 @@ impl Fetcher {
         self.send(Command::Add(layer, Interest::ReadAlone)).await;
     }
 
-    /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
-    pub async fn asked_to_read(
-        &self,
-        layer: Arc<Layer>,
-        asker: Arc<str>,
-        first: Option<u32>,
-    ) -> Result<(), OpenFailure> {
-        let stopping = || Err(OpenFailure::new(FailureCode::Unavailable, "this peer is stopping"));
-        self.ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await.unwrap_or_else(stopping)
-    }
-
     /// A piece that came from the origin was kept, or could not be. Blocks.
     pub fn settled_from_origin(&self, layer: &Arc<Layer>, number: u32, uncached: Option<Bytes>) {
         let (layer, outcome) = (layer.clone(), uncached.map_or(Settled::Kept, Settled::Uncached));
@@ -272,7 +261,7 @@ impl Fetcher {
         answer.unwrap_or(Err(if self.0.is_closed() { FetchError::Stopping } else { FetchError::Cancelled }))
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
+    pub(super) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.send(command(reply)).await;
         answer.await.ok()

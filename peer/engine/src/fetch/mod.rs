@@ -98,19 +98,17 @@ impl FetchLoop {
         let (mut batch, mut lag) = (Vec::new(), self.context.store.watch_disk());
         loop {
             let wake = if self.is_to_tick { Duration::ZERO } else { self.core.wake(clock::now()) };
-            let have_seeds_changed = tokio::select! {
+            tokio::select! {
                 biased;
-                Ok(()) = seeds.changed() => true,
+                Ok(()) = seeds.changed() => {
+                    let known = seeds.borrow_and_update().clone();
+                    self.feed(Event::Seeds(known));
+                }
                 Ok(()) = lag.changed() => {
                     let lag = *lag.borrow_and_update();
                     self.disk_changed(lag);
-                    false
                 }
-                _ = tokio::time::timeout(wake, commands.recv_many(&mut batch, MAX_COMMANDS)) => false,
-            };
-            if have_seeds_changed {
-                let known = seeds.borrow_and_update().clone();
-                self.feed(Event::Seeds(known));
+                _ = tokio::time::timeout(wake, commands.recv_many(&mut batch, MAX_COMMANDS)) => {}
             }
             batch.drain(..).for_each(|command| self.apply(command));
             self.tick();

@@ -13,23 +13,11 @@ use super::{Entry, FetchLoop};
 use crate::metrics::Source;
 use crate::pipeline::{self, Settled};
 
-/// A frame, and the bytes in which it travelled.
-struct Received {
-    frame: Bytes,
-    wire_bytes: u64,
-    reservation: Reservation,
-}
-
 impl FetchLoop {
     pub(super) fn said(&mut self, link: ParentId, said: Said, reservation: Reservation) {
         let event = match said {
-            Said::Frame { pack, number, frame, wire_bytes } => {
-                self.verify(
-                    link,
-                    pack,
-                    number,
-                    Received { frame, wire_bytes: wire_bytes.into(), reservation },
-                );
+            Said::Frame { wire_bytes, .. } => {
+                self.verify(link, said, reservation);
                 LinkEvent::Received(wire_bytes)
             }
             Said::Missing { pack, number } if self.entry_of(pack).is_some() => {
@@ -95,8 +83,9 @@ impl FetchLoop {
     }
 
     /// Verifies and keeps a frame on the blocking pool; nobody sees it before.
-    fn verify(&self, link: ParentId, pack: PackId, number: u32, received: Received) {
-        let Received { frame, wire_bytes, reservation } = received;
+    fn verify(&self, link: ParentId, said: Said, reservation: Reservation) {
+        let Said::Frame { pack, number, frame, wire_bytes } = said else { return };
+        let wire_bytes = u64::from(wire_bytes);
         let (Some(entry), Some(from)) = (self.entry_of(pack), self.links.get(link)) else { return };
         let Some(chunk) = entry.chunks.get(number as usize).copied() else { return };
         if self.core.is_present(pack.layer, number) {
@@ -114,8 +103,7 @@ impl FetchLoop {
             match outcome {
                 Settled::Rejected => metrics.rejected(source),
                 _ => {
-                    metrics.received_chunk(source, wire_bytes);
-                    metrics.tally.received(layer.digest(), source, wire_bytes);
+                    metrics.received_chunk(layer.digest(), source, wire_bytes);
                     metrics.cross_zone_bytes.inc_by(if is_far { wire_bytes } else { 0 });
                 }
             }

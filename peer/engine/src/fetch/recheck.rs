@@ -11,7 +11,7 @@ use d7y_store::{Layer, StoreError};
 use tokio::sync::Semaphore;
 
 use crate::failure::OpenFailure;
-use crate::fetch::context::{FetchContext, inventory_state};
+use crate::fetch::context::FetchContext;
 use crate::fetch::handle::{Command, Fetcher, Interest};
 use crate::stored::on_disk;
 
@@ -65,7 +65,7 @@ impl Rechecker {
             tracing::warn!(layer = %layer.digest(), "cached layer data was lost in a reboot; it will be downloaded again");
         }
         tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the cached layer data that was written before the reboot");
-        self.context.cluster.announce(layer.digest(), inventory_state(layer));
+        self.context.announce(layer);
         if !(layer.readable().is_full() && layer.shareable().is_full()) {
             let background = self.context.background && !layer.readable().is_full();
             self.fetcher.send(Command::Add(layer.clone(), Interest::Recount { background })).await;

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use d7y_image::{Chunk, Spans};
 use d7y_origin::BlobPart;
 use d7y_peer_core::{SpanRead, TaskEvent};
-use d7y_store::{Layer, Store};
+use d7y_store::Layer;
 use d7y_types::{FailureCode, Lane, OpenFailure, TaskId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 
+use super::context::FetchContext;
 use super::handle::{Command, SpanCommand};
 use super::{Entry, FetchLoop};
 use crate::failure::chain;
-use crate::metrics::{Metrics, Source};
+use crate::metrics::Source;
 use crate::pipeline::{self, Settled, Workers};
 
 /// The loop's knowledge of a seekable layer.
@@ -85,25 +86,23 @@ impl FetchLoop {
         let Some(table) = entry.seekable.table.clone() else { return };
         let (offset, bytes) = (read.span.range.offset, read.span.range.length);
         tracing::debug!(layer = %read.task, lane = ?read.lane, offset, bytes, "reading a range of a layer from the origin");
-        let (ranges, workers) = (self.context.ranges.clone(), self.context.workers.clone());
+        let context = self.context.clone();
         let reply = Reply {
             layer: entry.layer.clone(),
             chunks: entry.chunks.clone(),
-            store: self.context.store.clone(),
-            metrics: self.context.metrics.clone(),
+            context: self.context.clone(),
             commands: self.commands.clone(),
             table,
         };
         self.span_reads.spawn(async move {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
-            let bytes = ranges.read_anywhere(reply.layer.reference(), blob, read.span.range).await;
-            match bytes {
+            match context.ranges.read_anywhere(reply.layer.reference(), blob, read.span.range).await {
                 Ok(BlobPart { bytes, is_from_storage }) => {
                     read.is_from_storage = is_from_storage;
-                    reply.settle(read, bytes, &workers);
+                    reply.settle(read, bytes, &context.workers);
                 }
                 Err(failure) => {
-                    workers.take(true, move || reply.end(read.pieces.clone(), read, Err(failure)))
+                    context.workers.take(true, move || reply.end(read.pieces.clone(), read, Err(failure)))
                 }
             }
         });
@@ -115,8 +114,7 @@ struct Reply {
     layer: Arc<Layer>,
     chunks: Arc<[Chunk]>,
     table: Arc<Spans>,
-    store: Arc<Store>,
-    metrics: Arc<Metrics>,
+    context: Arc<FetchContext>,
     commands: mpsc::Sender<Command>,
 }
 
@@ -179,9 +177,10 @@ impl Reply {
 
     /// False for bytes that are not the chunk's.
     fn settle_chunk(&self, number: u32, frame: &[u8]) -> bool {
-        let outcome = pipeline::keep(&self.store, &self.layer, number, &self.chunks[number as usize], frame);
+        let outcome =
+            pipeline::keep(&self.context.store, &self.layer, number, &self.chunks[number as usize], frame);
         if matches!(outcome, Settled::Rejected) {
-            self.metrics.rejected(Source::origin);
+            self.context.metrics.rejected(Source::origin);
             return false;
         }
         let _ = self.commands.blocking_send(Command::Settled {

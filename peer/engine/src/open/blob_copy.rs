@@ -45,7 +45,7 @@ impl Opener {
 
     /// Notes that a layer's blob will be requested. It has an effect only before the layer's download begins.
     pub(crate) fn keep_blob(&self, layer: &Content) {
-        if self.config.background {
+        if self.parts.config.background {
             self.upstream.wanted_blobs.add(layer.task());
         }
     }
@@ -66,7 +66,7 @@ impl Opener {
         }
         let ((parts, received), is_verified) = (mpsc::channel(WAITING_PARTS), Arc::<AtomicBool>::default());
         let copying = self.clone().copy_blob(FileRef::of_blob(layer), received, is_verified.clone());
-        self.tasks.background("copy a blob", copying);
+        self.parts.tasks.background("copy a blob", copying);
         Some(BlobCopy { parts, is_verified })
     }
 
@@ -85,7 +85,7 @@ impl Opener {
             move || if store.has(task) { None } else { store.budget().reserve_blob_copy(task, size) };
         let Ok(Some(_reservation)) = tokio::task::spawn_blocking(reserve).await else { return };
         let Ok(Join::Lead(_, reporter)) = self.openings.join(&content, Asker::Command) else { return };
-        self.cluster.announce(task, State::Ingesting);
+        self.parts.cluster.announce(task, State::Ingesting);
         let rest = stream::poll_fn(move |context| parts.poll_recv(context));
         let copy = Stream::local(stream::iter([first]).chain(rest).map(Ok).boxed(), size);
         let storing = self.origin_reads.store_copy(&file, copy, is_verified, &reporter);
@@ -97,7 +97,7 @@ impl Opener {
             }
             Err(failure) => {
                 tracing::debug!(%task, error = failure.message, "failed to keep a copy of a layer's blob");
-                self.cluster.announce(task, State::None);
+                self.parts.cluster.announce(task, State::None);
                 reporter.let_go().await;
                 Outcome::Failed(passing("the copy of the blob was interrupted; try again"))
             }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, REUSE_CONNECTION_BYTES, SILENT_PARENT};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging};
-use d7y_transfer::{AccessKey, Grant, Open, OpenPool, OpenStream, Opened, ParentWidth, Supply};
+use d7y_transfer::{AccessKey, Grant, Open, OpenPool, OpenStream, Opened};
 use d7y_types::{Content, FailureCode, Moment, Sha256Digest, TaskId};
 use parking_lot::Mutex;
 
@@ -17,14 +16,13 @@ use super::early::EarlyParent;
 use crate::access::Access;
 use crate::bounded::Lru;
 use crate::clock;
-use crate::cluster::seeds::SeedBook;
+use crate::config::EngineParts;
 use crate::content::names::MAX_TASKS;
 use crate::content::{OriginReads, RecentTasks, can_be_supplied, is_guarded};
-use crate::decoding::Decoding;
-use crate::failure::{OpenFailure, chain, unreachable};
-use crate::fetch::Fetcher;
+use crate::failure::{OpenFailure, chain, internal, unavailable, unreachable};
+use crate::fetch::downloader::Downloader;
 use crate::metrics::Source;
-use crate::pipeline::staged::{Destination, Staged, Step, lie};
+use crate::pipeline::staged::{Staged, Step, lie};
 use crate::progress::Provenance;
 use crate::progress::reporter::Reporter;
 
@@ -40,22 +38,18 @@ struct Following<'a> {
     silence: Silence,
 }
 
-#[derive(Clone)]
 pub struct Upstream {
-    pub identity: Identity,
-    pub width: ParentWidth,
+    pub parts: EngineParts,
     pub pool: OpenPool,
-    pub seeds: Arc<SeedBook>,
-    pub decoding: Decoding,
-    pub fetcher: Fetcher,
+    pub downloader: Arc<Downloader>,
     pub access: Arc<Access>,
     pub reads: OriginReads,
     /// The layers whose blobs will be requested too.
-    pub wanted_blobs: Arc<RecentTasks>,
+    pub wanted_blobs: RecentTasks,
     /// The layers whose blobs a preheat fetches too.
-    pub built_from_blobs: Arc<RecentTasks>,
+    pub built_from_blobs: RecentTasks,
     /// For each layer, the manifest of the last image that has wanted it.
-    pub images: Arc<Mutex<Lru<TaskId, Sha256Digest, MAX_TASKS>>>,
+    pub images: Mutex<Lru<TaskId, Sha256Digest, MAX_TASKS>>,
 }
 
 /// The proofs with which a task is opened at a parent.
@@ -89,7 +83,7 @@ fn provenance(content: &Content, key: Option<AccessKey>, stream: &OpenStream, is
 }
 
 pub fn gives_up(why: &str) -> Refusal {
-    Refusal::Failed(OpenFailure::new(FailureCode::Unavailable, why))
+    Refusal::Failed(unavailable(why))
 }
 
 impl Upstream {
@@ -101,9 +95,11 @@ impl Upstream {
         Terms { key, grant }: Terms,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, NotReceived> {
+        let source = if parent.seed { Source::seed } else { Source::node };
+        let stage = || Staged::begin(&self.reads, content, reporter, source);
         // Of a file some pieces may be here.
         let begun = match content.is_verbatim() {
-            true => Some(self.stage(parent, content, reporter).await?),
+            true => Some(stage().await.map_err(Refusal::Unkept)?),
             false => None,
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
@@ -114,11 +110,11 @@ impl Upstream {
         let open = Open { from, grant, relay, index_only, supplies, ..self.open_in_zone(content).await };
         let connected = self.pool.open(&*parent.address, &open, key, PARENT_GREETS).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
-        stream.widen(&self.width, parent.address.to_string());
+        stream.widen(self.downloader.width(), parent.address.to_string());
         self.tell(content.task(), Headway::Reached).await;
         let id = stream.peer_id().clone();
-        self.seeds.heard(&parent.address, &id);
-        if id == *self.identity.name() {
+        self.parts.seeds.heard(&parent.address, &id);
+        if id == *self.parts.identity.name() {
             return Err(
                 gives_up("the address of the peer to download from is this peer's own address").into()
             );
@@ -126,10 +122,10 @@ impl Upstream {
         reporter.follows([id.to_string()]);
         let mut staged = match begun {
             Some(staged) => staged,
-            None => self.stage(parent, content, reporter).await?,
+            None => stage().await.map_err(Refusal::Unkept)?,
         };
         let staging = staged.staging.clone();
-        let (reads, identity) = (self.reads.clone(), self.identity.clone());
+        let (reads, identity) = (self.reads.clone(), self.parts.identity.clone());
         let early = EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key };
         reporter.fetches_early(early.into_pieces(&staging));
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
@@ -137,7 +133,7 @@ impl Upstream {
         reporter.came(|| provenance(content, key, &stream, staging.is_empty()));
         let following =
             Following { task: content.task(), reporter, told: None, silence: Silence::new(parent.seed) };
-        let supplying = self.supply(stream.supply(), content);
+        let supplying = self.reads.supply(stream.supply(), content);
         let sealed = tokio::select! {
             sealed = self.follow(following, &mut stream, &mut staged) => sealed,
             never = supplying => match never {},
@@ -155,20 +151,12 @@ impl Upstream {
         Ok(ready)
     }
 
-    /// Answers a seed's requests for the layer's blob, for as long as it is polled.
-    async fn supply(&self, supply: Option<Supply>, content: &Content) -> std::convert::Infallible {
-        if let Some(supply) = supply {
-            self.reads.supply(supply, content).await;
-        }
-        std::future::pending().await
-    }
-
     pub fn image_of(&self, content: &Content) -> Option<Sha256Digest> {
         self.images.lock().get(&content.task()).copied()
     }
 
     async fn open_in_zone(&self, content: &Content) -> Open {
-        let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
+        let zone = self.downloader.fetcher().zone(content.task()).await.map(|zone| zone.to_string());
         let keep_blob = self.wanted_blobs.has(content.task());
         let from_blob = self.built_from_blobs.has(content.task());
         Open {
@@ -194,7 +182,7 @@ impl Upstream {
     /// Those of a layer are of no use before its index, and would take the CPU from its builder.
     fn relay(&self, content: &Content) -> Option<String> {
         let is_rate_limited = self.reads.rates.portion(content.task()).is_some();
-        (content.is_verbatim() && !is_rate_limited).then(|| self.seeds.own_address().to_owned())
+        (content.is_verbatim() && !is_rate_limited).then(|| self.parts.seeds.own_address().to_owned())
     }
 
     /// Listens to a parent until it sends the index.
@@ -292,47 +280,14 @@ impl Upstream {
 
     /// Tells the core how the opening of a task goes.
     pub async fn tell(&self, task: TaskId, headway: Headway) {
-        self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
-    }
-
-    /// Takes a task's index from a parent, and with it what has been staged.
-    async fn take(
-        &self,
-        parent: &Parent,
-        content: &Content,
-        staging: Arc<Staging>,
-        sealed: Bytes,
-    ) -> Result<Arc<Layer>, Refusal> {
-        let committed = self.commit(content, staging, sealed.clone()).await;
-        match &committed {
-            // Files are believed whoever has signed them.
-            Ok(_) if parent.seed && !content.is_verbatim() => {
-                self.reads.trust.believes_seed(&parent.address);
-            }
-            Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
-                self.reads.trust.doubts_seed(&parent.address, &sealed);
-            }
-            _ => {}
-        }
-        committed
-    }
-
-    async fn stage(
-        &self,
-        parent: &Parent,
-        content: &Content,
-        reporter: &Reporter,
-    ) -> Result<Staged, Refusal> {
-        let source = if parent.seed { Source::seed } else { Source::node };
-        let OriginReads { store, metrics, workers, .. } = &self.reads;
-        let to = Destination { store, metrics, workers };
-        Staged::begin(to, content, reporter, source).await.map_err(Refusal::Unkept)
+        self.downloader.fetcher().tell(task, TaskEvent::Opening(headway)).await;
     }
 
     /// Has a seed open a task, of which it then fetches all by itself. False where it does not.
     pub async fn have_opened(&self, seed: &str, content: &Content) -> bool {
         let open = Open { index_only: true, ..Open::new(content) };
-        let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, PARENT_GREETS).await else {
+        let Ok(mut stream) = OpenStream::connect(seed, &self.parts.identity, &open, PARENT_GREETS).await
+        else {
             return false;
         };
         loop {
@@ -344,34 +299,43 @@ impl Upstream {
         }
     }
 
-    async fn commit(
+    /// Takes a task's index from a parent, and with it what has been staged.
+    async fn take(
         &self,
+        parent: &Parent,
         content: &Content,
         staging: Arc<Staging>,
         sealed: Bytes,
     ) -> Result<Arc<Layer>, Refusal> {
-        let room = self.decoding.room_for(&sealed).await;
-        let (this, content) = (self.clone(), content.clone());
+        let room = self.downloader.decoding().room_for(&sealed).await;
+        let (reads, asked, received) = (self.reads.clone(), content.clone(), sealed.clone());
         let commit = move || {
-            let index = this.reads.trust.open(&content, &sealed, &room).map_err(|error| match error {
+            let index = reads.trust.open(&asked, &received, &room).map_err(|error| match error {
                 TrustError::UnknownKey => {
                     Refusal::Failed(OpenFailure::new(FailureCode::Untrusted, chain(&error)))
                 }
                 TrustError::Index(IndexError::Magic | IndexError::Limit(_)) => {
-                    Refusal::Unfit(OpenFailure::internal(&error))
+                    Refusal::Unfit(internal(error))
                 }
-                _ => Refusal::Lied(OpenFailure::internal(&error)),
+                _ => Refusal::Lied(internal(error)),
             })?;
-            let is_file = content.is_verbatim();
-            if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
-            {
+            let is_file = asked.is_verbatim();
+            if index.layer != asked.task() || !asked.accepts(index.diff_id) || index.is_file() != is_file {
                 let problem = "another peer sent the metadata of a different layer or file, or the image's config is wrong";
                 return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
             }
-            let committed = this.reads.store.commit(&staging, &index, &sealed);
-            committed.map_err(|error| Refusal::Unkept(OpenFailure::internal(&error)))
+            reads.store.commit(&staging, &index, &received).map_err(|error| Refusal::Unkept(internal(error)))
         };
         let done = tokio::task::spawn_blocking(commit).await;
-        done.unwrap_or_else(|panic| Err(Refusal::Broken(OpenFailure::internal(&panic))))
+        let committed = done.unwrap_or_else(|panic| Err(Refusal::Broken(internal(panic))));
+        match &committed {
+            // Files are believed whoever has signed them.
+            Ok(_) if parent.seed && !content.is_verbatim() => self.reads.trust.believes_seed(&parent.address),
+            Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
+                self.reads.trust.doubts_seed(&parent.address, &sealed);
+            }
+            _ => {}
+        }
+        committed
     }
 }

@@ -12,7 +12,7 @@ use d7y_types::{Content, FileRef};
 use super::Opener;
 use super::openings::Join;
 use crate::content::names::Asker;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, internal};
 use crate::progress::reporter::Reporter;
 use crate::progress::{self, Open, Outcome};
 use crate::stored::digest_of;
@@ -31,11 +31,10 @@ impl Opener {
             }
         };
         let (_ends_with_caller, this) = (reporter.given_up.clone().drop_guard(), self.clone());
-        self.tasks.detach("import a file", async move {
+        self.parts.tasks.detach("import a file", async move {
             let (opener, reports) = (this.clone(), reporter.clone());
             let keep = tokio::task::spawn_blocking(move || opener.keep_import(&file, &from, &reports));
-            let kept = reporter.while_working(keep).await;
-            let kept = kept.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)));
+            let kept = reporter.while_working(keep).await.map_err(internal).flatten();
             if let Ok(ready) = &kept {
                 tracing::info!(%task, bytes = ready.content_bytes(), "imported a file");
                 this.downloader.announce(ready);
@@ -51,7 +50,6 @@ impl Opener {
         from: &File,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        let internal = |error: StoreError| OpenFailure::internal(&error);
         let task = match self.store.layer(file.task()) {
             Some(known) if is_sound(&known) => known,
             known => {
@@ -65,9 +63,9 @@ impl Opener {
 
     /// Has so many seeds begin to fetch a file that is here; returns the ids of those that do, or of one that refuses if all do.
     pub async fn replicate(&self, file: &Content, replicas: usize) -> Vec<String> {
-        let seeds = self.cluster.holders(file.task()).await.map(|told| told.seeds).unwrap_or_default();
+        let seeds = self.parts.cluster.holders(file.task()).await.map(|told| told.seeds).unwrap_or_default();
         let (mut begun, mut refused) = (Vec::new(), None);
-        for seed in seeds.into_iter().filter(|seed| *seed.peer_id != **self.upstream.identity.name()) {
+        for seed in seeds.into_iter().filter(|seed| *seed.peer_id != **self.parts.identity.name()) {
             // A plain opening would be refused: the seed takes the index from the very peer that asks for it.
             if begun.len() < replicas {
                 match self.downloader.request_read(&seed.address, file, None, None).await {
@@ -82,7 +80,7 @@ impl Opener {
     /// Resumes the checks that a restart of this seed has interrupted.
     pub(super) fn verify_stored_replicas(self: &Arc<Self>) {
         let layers = self.store.layers();
-        let replicas = layers.iter().filter(|task| self.config.seed && !task.reference().has_origin());
+        let replicas = layers.iter().filter(|task| self.parts.config.seed && !task.reference().has_origin());
         for replica in replicas.filter(|replica| replica.proven_at(PINNED).is_none()) {
             self.verify_replica(replica);
         }
@@ -92,7 +90,7 @@ impl Opener {
     /// any member may sign the index of an import, and a wrong copy on a seed would fail every export.
     pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
         let (mut arrivals, replica) = (self.downloader.arrivals(replica.pack()), Arc::downgrade(replica));
-        let (store, patience) = (self.store.clone(), self.config.origin_fallback_after);
+        let (store, patience) = (self.store.clone(), self.parts.config.origin_fallback_after);
         let verify = async move {
             while replica.upgrade().is_some_and(|task| !task.readable().is_full()) {
                 // An eviction is not announced.
@@ -113,7 +111,7 @@ impl Opener {
             };
             let _ = tokio::task::spawn_blocking(check).await;
         };
-        self.tasks.background("verify the copy of an import", verify);
+        self.parts.tasks.background("verify the copy of an import", verify);
     }
 }
 

@@ -10,7 +10,7 @@ use tokio_util::io::ReaderStream;
 
 use super::Opener;
 use crate::content::body::Stream;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, internal};
 use crate::progress::reporter::Reporter;
 
 /// The registry that is recorded for a layer built from a local blob (RFC 2606). The image's own registry has not shown that it has the blob, so
@@ -30,12 +30,12 @@ impl Opener {
         }
         let _reading = READING.acquire().await;
         // The descriptor shares its position with the sender, which sends it again after a restart of this peer.
-        blob.rewind().map_err(|error| OpenFailure::internal(&error))?;
+        blob.rewind().map_err(internal)?;
         let parts = ReaderStream::with_capacity(tokio::fs::File::from_std(blob), PART_BYTES);
         let blob = Stream::local(parts.boxed(), layer.size);
         if let Some(known) = self.store.layer(task) {
             self.downloader.engage(&known).await;
-            return self.origin_reads.fill_from_copy(&known, layer, &self.upstream.fetcher, blob).await;
+            return self.origin_reads.fill_from_copy(&known, layer, self.downloader.fetcher(), blob).await;
         }
         let (_, reporter) = Reporter::new(true);
         let local = LayerRef { registry: NO_REGISTRY.to_owned(), ..layer.clone() };

@@ -23,7 +23,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::quotas::Party;
-use d7y_chassis::tasks::Tasks;
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::REUSE_CONNECTION_FOR;
 use d7y_peer_core::{Headway, Kind, Signs, TaskEvent};
@@ -37,26 +36,19 @@ use self::follow::Upstream;
 use self::openings::{Join, Openings};
 use self::unshared::Unshared;
 use crate::access::Access;
-use crate::cluster::Cluster;
-use crate::config::{EngineConfig, EngineParts};
+use crate::config::EngineParts;
 use crate::content::names::{Asker, Names};
-use crate::content::suppliers::Suppliers;
 use crate::content::{IsAlive, OriginReads, RecentTasks, blob_of, is_guarded, is_local};
-use crate::failure::{OpenFailure, passing};
+use crate::failure::{OpenFailure, passing, unavailable};
 use crate::fetch::downloader::Downloader;
-use crate::metrics::{Metrics, opened};
+use crate::metrics::opened;
 use crate::progress::reporter::Reporter;
 use crate::progress::{self, Open, Outcome, Progress, RunningOpening, Supply};
-use crate::rates::Rates;
 use crate::stored;
 
 pub struct Opener {
-    config: EngineConfig,
+    parts: EngineParts,
     store: Arc<Store>,
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    rates: Arc<Rates>,
-    tasks: Tasks,
     access: Arc<Access>,
     downloader: Arc<Downloader>,
     origin_reads: OriginReads,
@@ -78,27 +70,19 @@ impl Opener {
         access: &Arc<Access>,
         downloader: &Arc<Downloader>,
     ) -> Arc<Self> {
-        let EngineParts { config, identity, cluster, seeds, metrics, rates, tasks, .. } = parts.clone();
         let upstream = Upstream {
-            pool: OpenPool::new(identity.clone(), REUSE_CONNECTION_FOR),
-            identity,
-            seeds,
-            decoding: downloader.decoding().clone(),
-            width: downloader.width().clone(),
-            fetcher: downloader.fetcher().clone(),
+            parts: parts.clone(),
+            pool: OpenPool::new(parts.identity.clone(), REUSE_CONNECTION_FOR),
+            downloader: downloader.clone(),
             access: access.clone(),
             reads: reads.clone(),
-            wanted_blobs: Arc::default(),
-            built_from_blobs: Arc::default(),
-            images: Arc::default(),
+            wanted_blobs: RecentTasks::default(),
+            built_from_blobs: RecentTasks::default(),
+            images: Default::default(),
         };
         let this = Arc::new(Self {
-            config,
+            parts: parts.clone(),
             store: reads.store.clone(),
-            cluster,
-            metrics,
-            rates,
-            tasks,
             access: access.clone(),
             downloader: downloader.clone(),
             origin_reads: reads.clone(),
@@ -149,7 +133,7 @@ impl Opener {
         let (task, share) = (content.task(), self.openings.share_of(party));
         if share.is_none() && !self.is_here_or_coming(task) {
             let problem = "this peer is already opening too many layers for the requesting host; try again";
-            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+            return Err(unavailable(problem));
         }
         let opened = self.open(content, Asker::Peer).await?;
         if let Some(share) = share {
@@ -168,10 +152,10 @@ impl Opener {
             self.forget_expiry(file);
             // A refusal of an earlier URL or login says nothing about this one.
             if self.store.peek(file.task()).is_some_and(|known| !known.readable().is_full()) {
-                self.upstream.fetcher.tell(file.task(), TaskEvent::Renewed).await;
+                self.downloader.fetcher().tell(file.task(), TaskEvent::Renewed).await;
             }
         }
-        self.rates.charge(file.task(), file.application());
+        self.parts.rates.charge(file.task(), file.application());
         self.open(file, Asker::Command).await
     }
 
@@ -190,10 +174,6 @@ impl Opener {
     /// Notes the image for which a layer is about to be opened, so that its download waits for no other image's.
     pub fn note_image(&self, layer: &Content, manifest: Sha256Digest) {
         self.upstream.images.lock().put(layer.task(), manifest);
-    }
-
-    pub(crate) fn hear_of_pod(&self, content: &Content) {
-        self.names.hear_of_pod(content);
     }
 
     /// Finds the layer here, joins the work on it, or starts that work.
@@ -215,7 +195,7 @@ impl Opener {
             if asker != Asker::Peer {
                 if is_new_name {
                     self.access.classify_cached(&known, content);
-                    self.upstream.fetcher.tell(task, TaskEvent::Renewed).await;
+                    self.downloader.fetcher().tell(task, TaskEvent::Renewed).await;
                 }
                 self.downloader.engage(&known).await;
             }
@@ -227,14 +207,14 @@ impl Opener {
         if has_to_show && self.openings.is_read_elsewhere(content) {
             return Ok(Open::Following(self.access.check_registry(content, asker, self.running(task))));
         }
-        if asker == Asker::Peer && !self.config.seed {
+        if asker == Asker::Peer && !self.parts.config.seed {
             let running = self.openings.running(task).map(Open::Following);
             let absent =
                 || OpenFailure::new(FailureCode::NotHeld, "this node does not have the layer or file");
             return running.ok_or_else(absent);
         }
-        if asker == Asker::Peer && self.tasks.shutdown().has_begun() {
-            return Err(OpenFailure::new(FailureCode::Unavailable, "this peer is stopping"));
+        if asker == Asker::Peer && self.parts.tasks.shutdown().has_begun() {
+            return Err(unavailable("this peer is stopping"));
         }
         match self.openings.join(content, asker)? {
             Join::Follow(progress) => Ok(Open::Following(progress)),
@@ -242,7 +222,7 @@ impl Opener {
                 let (this, content) = (self.clone(), content.clone());
                 // It has some 60 KiB, which would be on the stack several times.
                 let leading = async move { Box::pin(this.lead(content, reporter)).await };
-                self.tasks.background("open layer", leading);
+                self.parts.tasks.background("open layer", leading);
                 Ok(Open::Following(progress))
             }
         }
@@ -258,14 +238,14 @@ impl Opener {
         }
         // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
         // peers that wait for each other read nothing.
-        self.cluster.announce(task, State::None);
-        self.rates.charge(task, content.application());
+        self.parts.cluster.announce(task, State::None);
+        self.parts.rates.charge(task, content.application());
         self.make_room_in_quota(&content).await;
         let mut is_cancelled = false;
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
             () = reporter.given_up.cancelled() => {
-                Err(OpenFailure::new(FailureCode::Unavailable, "no peer or registry supplied the layer in time, so it is pulled without d7y"))
+                Err(unavailable("no peer or registry supplied the layer in time, so it is pulled without d7y"))
             }
             () = reporter.deserted() => {
                 is_cancelled = true;
@@ -284,14 +264,14 @@ impl Opener {
                 self.downloader.refill_after_discards(&ready);
                 self.access.note_arrival(&ready, &content).await;
                 self.access.classify_new(&ready, &content);
-                if self.config.seed && !content.has_origin() {
+                if self.parts.config.seed && !content.has_origin() {
                     self.verify_replica(&ready);
                 }
                 Outcome::Ready(ready)
             }
             Err(failure) => {
                 // Seeds usually have no login. If the node has no access either, it logs the warning.
-                if self.config.seed
+                if self.parts.config.seed
                     && failure.code == FailureCode::Unauthorized
                     && self.kind_of(&content) == Kind::Layer
                 {
@@ -299,10 +279,10 @@ impl Opener {
                 } else {
                     tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
                 }
-                let stays = self.kind_of(&content).keeps_lease(self.config.role(), failure.code);
+                let stays = self.kind_of(&content).keeps_lease(self.parts.config.role(), failure.code);
                 let state = if stays { State::None } else { State::Failed };
-                self.cluster.announce(task, state);
-                self.metrics.opened(opened::FAILED);
+                self.parts.cluster.announce(task, state);
+                self.parts.metrics.opened(opened::FAILED);
                 reporter.let_go().await;
                 Outcome::Failed(failure)
             }
@@ -316,12 +296,12 @@ impl Opener {
 
     /// Counts content that a node has opened, and did not have before.
     fn count_plain_pull(&self, content: &Content) {
-        let is_new = |blob| self.metrics.tally.is_new_pull(blob, content.task());
-        if !self.config.seed
+        let is_new = |blob| self.parts.metrics.tally.is_new_pull(blob, content.task());
+        if !self.parts.config.seed
             && content.has_origin()
             && blob_of(content).is_none_or(|blob| is_new(blob.digest))
         {
-            self.metrics.plain_pull_bytes.inc_by(content.bytes().unwrap_or(0));
+            self.parts.metrics.plain_pull_bytes.inc_by(content.bytes().unwrap_or(0));
         }
     }
 
@@ -330,9 +310,7 @@ impl Opener {
             return;
         }
         let (store, content) = (self.store.clone(), content.clone());
-        if let Err(failure) =
-            crate::stored::on_disk(move || store.budget().make_room_in_quota(&content)).await
-        {
+        if let Err(failure) = stored::on_disk(move || store.budget().make_room_in_quota(&content)).await {
             tracing::warn!(error = failure.message, "failed to evict files to meet an application's quota");
         }
     }
@@ -348,7 +326,7 @@ impl Opener {
     /// True while the failure of the task's last opening stands, if that failure is for good.
     pub fn is_lost(&self, task: TaskId) -> bool {
         let refusals = self.running(task).map_or(0, |progress| progress.borrow().refused.0);
-        let has_seeds = !self.upstream.seeds.of(task).is_empty();
+        let has_seeds = !self.parts.seeds.of(task).is_empty();
         self.openings.failure(task).is_some_and(|failure| Signs::is_lost(failure.code, refusals, has_seeds))
     }
 
@@ -391,10 +369,6 @@ impl Opener {
         &self.unshared
     }
 
-    pub(crate) fn suppliers(&self) -> &Suppliers {
-        &self.origin_reads.suppliers
-    }
-
     /// Notes that the client of this blob reads the registry itself if this peer fails.
     pub(crate) fn note_mirrored(&self, blob: TaskId) {
         self.mirrored_blobs.add(blob);
@@ -406,7 +380,7 @@ impl Opener {
 
     /// Asks the task's seeds in turn to open it, until `replicas` of them have.
     pub(crate) async fn open_on_seeds(&self, content: &Content, mut replicas: u8) {
-        for seed in self.upstream.seeds.of(content.task()) {
+        for seed in self.parts.seeds.of(content.task()) {
             if replicas > 0 && self.upstream.have_opened(&seed.address, content).await {
                 replicas -= 1;
             }
@@ -414,7 +388,7 @@ impl Opener {
     }
 
     /// The owners below this one, for the groups above it.
-    pub(crate) fn parts(&self) -> (Arc<Access>, Arc<Downloader>) {
+    pub(crate) fn owners(&self) -> (Arc<Access>, Arc<Downloader>) {
         (self.access.clone(), self.downloader.clone())
     }
 

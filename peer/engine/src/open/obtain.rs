@@ -31,10 +31,10 @@ impl Opener {
         // The lease of an inherited layer covers its blob, which the seed would fail to read too.
         if is_local(content) || matches!(kind, Kind::InheritedBlob { .. }) {
             // Boxed, so that this future does not hold a second one of that size.
-            return Box::pin(self.read_origin(content, reporter, kind.read(self.config.role()))).await;
+            return Box::pin(self.read_origin(content, reporter, kind.read(self.parts.config.role()))).await;
         }
         let mut orders =
-            self.upstream.fetcher.open(content.task(), kind, self.has_room_for(content).await).await;
+            self.downloader.fetcher().open(content.task(), kind, self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
         let (mut asked, mut seed_failure, mut inherited_blob) = (content.clone(), None, None);
         loop {
@@ -44,7 +44,7 @@ impl Opener {
             };
             if matches!(order, Order::Read(_)) {
                 inherited_blob = inheritance.as_ref().map(|read| read.blob);
-                reporter.reads_in(self.upstream.fetcher.zone(content.task()).await);
+                reporter.reads_in(self.downloader.fetcher().zone(content.task()).await);
             }
             let headway = match order {
                 Order::Ask(ref parent) => match self.ask(parent, &asked, reporter, &mut orders).await {
@@ -156,7 +156,7 @@ impl Opener {
         };
         reporter.follows([]);
         match &received {
-            Ok(_) => self.metrics.opened(opened::RECEIVED),
+            Ok(_) => self.parts.metrics.opened(opened::RECEIVED),
             Err(refusal) => {
                 tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "failed to download the layer from a parent peer");
             }
@@ -204,7 +204,7 @@ impl Opener {
     fn read_key_early(&self, content: &Content) {
         let (access, content) = (self.access.clone(), content.clone());
         let read = async move { drop(access.key_by(&content, KeyKind::of(&content)[0]).await) };
-        self.tasks.background("read an access key", read);
+        self.parts.tasks.background("read an access key", read);
     }
 
     async fn read_origin(
@@ -216,7 +216,7 @@ impl Opener {
         // Before the slot: whoever waits for one has taken the lease all the same.
         // Who only makes a table for himself leaves it where it is.
         if !(is_shared && content.is_seekable()) {
-            self.cluster.announce(content.task(), State::Ingesting);
+            self.parts.cluster.announce(content.task(), State::Ingesting);
         }
         let mut refused = None;
         let from_blob = is_shared
@@ -225,7 +225,7 @@ impl Opener {
         // What somebody else's image is called is no way to it, though this peer may be logged in there.
         for name in self.names.of(content).into_iter().filter(|name| names::is_same(&name.content, content)) {
             if from_blob && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
-                self.metrics.opened(opened::RECEIVED);
+                self.parts.metrics.opened(opened::RECEIVED);
                 return Ok(ready);
             }
             if let Some(failure) = self.failure_of_inherited_blob(&name.content) {
@@ -244,7 +244,7 @@ impl Opener {
             reads.blob_copy = self.begin_blob_copy(&name.content);
             let read = async {
                 let _slot = self.origin_reads.slots.opening(&name.content, image).await;
-                let _under_way = self.tasks.shutdown().delay_stop();
+                let _under_way = self.parts.tasks.shutdown().delay_stop();
                 reporter.meter.reset();
                 tokio::select! {
                     read = reads.read(&name, reporter, replies) => read,
@@ -261,12 +261,12 @@ impl Opener {
             };
             match reporter.while_working(work).await {
                 Ok(ready) => {
-                    self.metrics.opened(opened::INGESTED);
+                    self.parts.metrics.opened(opened::INGESTED);
                     self.access.classify_read(&ready, &name.content).await;
                     // Whoever was to read its metadata may not be able to read its data either.
                     if ready.has_spans() && !is_shared {
                         self.downloader.dedup().look(&ready).await;
-                        self.upstream.fetcher.read_alone(ready.clone()).await;
+                        self.downloader.fetcher().read_alone(ready.clone()).await;
                     }
                     return Ok(ready);
                 }
@@ -310,7 +310,7 @@ impl Opener {
 
     /// False when this seed could not keep all of a task. The disk may take its time to say so.
     async fn has_room_for(&self, content: &Content) -> bool {
-        let Some(bytes) = self.store.expected_bytes(content).filter(|_| self.config.seed) else {
+        let Some(bytes) = self.store.expected_bytes(content).filter(|_| self.parts.config.seed) else {
             return true;
         };
         let store = self.store.clone();
@@ -324,8 +324,8 @@ impl Opener {
         }
         let (task, origin) = (content.task(), content.host());
         tracing::warn!(layer = %task, origin, "the download from the origin has failed or stalled; asking another peer to take it over");
-        self.metrics.lease_handovers.inc();
-        self.cluster.announce(task, State::None);
+        self.parts.metrics.lease_handovers.inc();
+        self.parts.cluster.announce(task, State::None);
         reporter.meter.settle().await;
         reporter.let_go().await;
     }

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::content::can_be_supplied;
 use crate::content::names::{self, Asker, MAX_TASKS};
-use crate::failure::{OpenFailure, passing};
+use crate::failure::{OpenFailure, passing, unavailable};
 use crate::open::inherited::Inherited;
 use crate::progress::reporter::{PreheatInterest, Reporter};
 use crate::progress::{Outcome, Progress, RunningOpening, Supply};
@@ -164,7 +164,7 @@ impl Openings {
         }
         if openings.running() >= MAX_OPENINGS {
             let problem = "this peer has too many downloads in progress; try again";
-            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+            return Err(unavailable(problem));
         }
         let (progress, reporter) = Reporter::new(asker == Asker::Local);
         let opening = Registered {

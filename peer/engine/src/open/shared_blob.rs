@@ -104,7 +104,7 @@ impl Opener {
         let blob = Content::File(FileRef::of_blob(layer));
         let signs = self.signs_of(blob.task());
         Parts::begin(
-            Sources::new(&self.store, &self.rates, self).bytes(blob, ByteRange::new(0, layer.size)),
+            Sources::new(&self.store, &self.parts.rates, self).bytes(blob, ByteRange::new(0, layer.size)),
             layer.size,
             signs,
         )

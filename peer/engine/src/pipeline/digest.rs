@@ -1,6 +1,6 @@
 //! The SHA-256 of a whole file. It is the slowest stage and cannot be split, so a large file has a thread that does nothing else.
 
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -55,15 +55,14 @@ impl FileDigest {
 
     /// `None` if the process can have no more threads.
     fn spawn(&self) -> Option<Thread> {
-        let ((queue, pieces), hash) = (sync_channel(QUEUED_PIECES), self.hash.clone());
+        let ((queue, pieces), mut hash) = (sync_channel::<Bytes>(QUEUED_PIECES), self.hash.clone());
+        let hash_all = move || {
+            pieces.iter().for_each(|piece| hash.update(&piece));
+            hash
+        };
         let thread = std::thread::Builder::new().name("file digest".into());
-        Some(Thread { queue, handle: thread.spawn(move || hash_all(hash, &pieces)).ok()? })
+        Some(Thread { queue, handle: thread.spawn(hash_all).ok()? })
     }
-}
-
-fn hash_all(mut hash: Context, pieces: &Receiver<Bytes>) -> Context {
-    pieces.iter().for_each(|piece| hash.update(&piece));
-    hash
 }
 
 #[cfg(test)]

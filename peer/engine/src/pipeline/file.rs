@@ -26,11 +26,10 @@ struct Appender {
 }
 
 impl FilePieces {
-    /// The first piece begins at `offset`. `written` is called after each piece, with the number of pieces that are staged.
+    /// The first piece follows those that are staged. `written` is called after each piece, with the number of pieces that are staged.
     pub fn new(
-        store: Arc<Store>,
-        staging: Arc<Staging>,
-        offset: u64,
+        store: &Arc<Store>,
+        staging: &Arc<Staging>,
         workers: &Workers,
         written: impl Fn(u32) + Send + Sync + 'static,
     ) -> Self {
@@ -38,11 +37,8 @@ impl FilePieces {
             path: "staging".into(),
             source: io::Error::other("a thread that writes downloaded data panicked"),
         };
-        Self {
-            writer: Arc::new(Appender { store, staging, written: Box::new(written) }),
-            steps: Ordered::new(workers, panicked),
-            offset,
-        }
+        let writer = Appender { store: store.clone(), staging: staging.clone(), written: Box::new(written) };
+        Self { writer: Arc::new(writer), steps: Ordered::new(workers, panicked), offset: staging.end() }
     }
 
     /// Queues a piece of whole blocks. Blocks while the byte budget is used up. An error is that of an earlier piece, and ends the file.

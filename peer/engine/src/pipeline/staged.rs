@@ -9,11 +9,10 @@ use d7y_peer_core::{Refusal, Sign};
 use d7y_store::{Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode};
 
-use crate::content::stage;
-use crate::failure::OpenFailure;
+use crate::content::{OriginReads, stage};
+use crate::failure::{OpenFailure, internal, unavailable};
 use crate::metrics::{Metrics, Source};
 use crate::pipeline::ordered::Ordered;
-use crate::pipeline::workers::Workers;
 use crate::progress::reporter::Reporter;
 use crate::trust::Trust;
 
@@ -29,13 +28,6 @@ pub struct Staged {
     next: u32,
 }
 
-/// The parts of the peer that receive the pieces.
-pub struct Destination<'a> {
-    pub store: &'a Arc<Store>,
-    pub metrics: &'a Arc<Metrics>,
-    pub workers: &'a Workers,
-}
-
 /// The last stage: appends verified pieces to the staging files and reports them.
 struct Writer {
     store: Arc<Store>,
@@ -48,22 +40,22 @@ struct Writer {
 
 impl Staged {
     pub async fn begin(
-        to: Destination<'_>,
+        reads: &OriginReads,
         content: &Content,
         reporter: &Reporter,
         source: Source,
     ) -> Result<Self, OpenFailure> {
-        let staging = stage(to.store, content).await?;
-        staging.keep_proven().map_err(|error| OpenFailure::internal(&error))?;
+        let staging = stage(&reads.store, content).await?;
+        staging.keep_proven().map_err(internal)?;
         let previous = staging.last();
         // A seed's children count on its copy.
-        staging.allow_discards(to.store.keeps_devices());
+        staging.allow_discards(reads.store.keeps_devices());
         reporter.staging(&staging);
         let writer = Arc::new(Writer {
-            store: to.store.clone(),
+            store: reads.store.clone(),
             staging: staging.clone(),
             reporter: reporter.clone(),
-            metrics: to.metrics.clone(),
+            metrics: reads.metrics.clone(),
             source,
             is_full: AtomicBool::new(false),
         });
@@ -73,7 +65,7 @@ impl Staged {
                 "failed to process a downloaded chunk of a layer or file",
             ))
         };
-        let (steps, next) = (Ordered::new(to.workers, panicked), staging.len());
+        let (steps, next) = (Ordered::new(&reads.workers, panicked), staging.len());
         Ok(Self { staging, is_from_other_zone: false, writer, steps, previous, next })
     }
 
@@ -128,10 +120,7 @@ impl Staged {
         }
         if number > self.next {
             // Its disk has lost one, or another peer left it in the middle of the file.
-            return Err(Refusal::Broken(OpenFailure::new(
-                FailureCode::Unavailable,
-                "a parent peer is missing a chunk",
-            )));
+            return Err(Refusal::Broken(unavailable("a parent peer is missing a chunk")));
         }
         if number < self.next {
             return Err(lie("another peer sent a layer's chunks out of order"));
@@ -190,13 +179,12 @@ impl Writer {
                     self.reporter.lacks_room();
                 }
                 Err(error @ StoreError::Io { .. }) => {
-                    return Err(Refusal::Unkept(OpenFailure::internal(&error)));
+                    return Err(Refusal::Unkept(internal(error)));
                 }
-                Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
+                Err(error) => return Err(Refusal::Broken(internal(error))),
             }
         }
-        self.metrics.received_chunk(self.source, data.len() as u64);
-        self.metrics.tally.received(self.staging.reference().task(), self.source, data.len() as u64);
+        self.metrics.received_chunk(self.staging.reference().task(), self.source, data.len() as u64);
         Ok(if data.is_empty() { Sign::Working } else { Sign::Piece })
     }
 }

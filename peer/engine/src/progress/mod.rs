@@ -14,13 +14,13 @@ use d7y_image::Seal;
 use d7y_peer_core::Relay;
 pub use d7y_peer_core::policy::WORKING_EVERY;
 use d7y_store::{Layer, Staging};
-use d7y_types::{Content, FailureCode};
+use d7y_types::Content;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::early::EarlyPieces;
 use self::meter::Meter;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, unavailable};
 
 #[derive(Debug, Clone)]
 pub enum Outcome {
@@ -124,7 +124,7 @@ pub enum Supply {
 
 /// Waits for the outcome of an opening.
 pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Outcome {
-    let lost = || OpenFailure::new(FailureCode::Unavailable, "the peer is stopping; try again");
+    let lost = || unavailable("the peer is stopping; try again");
     let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
     ended.ok().and_then(|progress| progress.outcome.clone()).unwrap_or_else(|| Outcome::Failed(lost()))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_store::{Destination, Reservation};
-use d7y_types::{FailureCode, FileRef, LayerRef, registry_host};
+use d7y_types::{FileRef, LayerRef, registry_host};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -16,7 +16,7 @@ use crate::access::cached::Cached;
 use crate::access::user::Requester;
 use crate::content::body::Stream;
 use crate::content::{Parts, blob_of};
-use crate::failure::{OpenFailure, chain, of_origin};
+use crate::failure::{OpenFailure, chain, internal, of_origin, unavailable};
 use crate::metrics::Source;
 use crate::stored;
 
@@ -45,11 +45,11 @@ impl Files {
         let mut blob = blob.inspect_ok(move |part| reservation.spend(part.len() as u64)).fuse();
         let first = tokio::time::timeout(FIRST_BYTES_TIMEOUT, blob.next()).await.unwrap_or(None);
         if let Some(Err(error)) = &first {
-            return Err(OpenFailure::new(FailureCode::Unavailable, chain(error)));
+            return Err(unavailable(chain(error)));
         }
         let (this, sending) = (self.clone(), send(stream::iter(first).chain(blob).boxed()));
-        self.tasks.background("give a whole blob", async move {
-            let _under_way = this.tasks.shutdown().delay_stop();
+        self.parts.tasks.background("give a whole blob", async move {
+            let _under_way = this.parts.tasks.shutdown().delay_stop();
             let sent = sending.await;
             this.store.is_done_with(FileRef::of_blob(&layer).task());
             if let Err(error) = sent {
@@ -62,13 +62,13 @@ impl Files {
     async fn reserve_at(&self, to: Destination, layer: &LayerRef) -> Result<Reservation, OpenFailure> {
         let (store, task, size) = (self.store.clone(), FileRef::of_blob(layer).task(), layer.size);
         let reserved = tokio::task::spawn_blocking(move || store.budget().reserve_at(to, task, size)).await;
-        reserved.map_err(|panic| OpenFailure::internal(&panic))?.ok_or_else(|| {
+        reserved.map_err(internal)?.ok_or_else(|| {
             let (size, kept) = (size.div_ceil(1 << 20), to.keep_free_bytes >> 20);
             let problem = format!(
                 "containerd's disk has no space for a blob of {size} MiB, because {kept} MiB must stay free after all downloads \
                  in progress; free some space"
             );
-            OpenFailure::new(FailureCode::Unavailable, problem)
+            unavailable(problem)
         })
     }
 
@@ -92,7 +92,7 @@ impl Files {
             true => Some(Reservation::default()),
             false => tokio::task::spawn_blocking(move || store.budget().reserve_blob_copy(task, size))
                 .await
-                .map_err(|panic| OpenFailure::internal(&panic))?,
+                .map_err(internal)?,
         };
         let registry_failure = match reservation {
             Some(_) => None,
@@ -122,12 +122,9 @@ impl Files {
     }
 
     async fn blob_of_registry(&self, layer: &LayerRef) -> Result<BlobParts, OpenFailure> {
-        let blob = self.origin.open_blob(layer, 0).await.map_err(|error| of_origin(&error))?;
-        let (metrics, task) = (self.metrics.clone(), layer.task());
-        let count = move |part: &Bytes| {
-            metrics.received(Source::origin, part.len() as u64);
-            metrics.tally.received(task, Source::origin, part.len() as u64);
-        };
+        let blob = self.parts.origin.open_blob(layer, 0).await.map_err(|error| of_origin(&error))?;
+        let (metrics, task) = (self.parts.metrics.clone(), layer.task());
+        let count = move |part: &Bytes| metrics.received_of(task, Source::origin, part.len() as u64);
         Ok(Stream::from(blob).parts().inspect_ok(count).boxed())
     }
 
@@ -142,7 +139,7 @@ impl Files {
                 self.access.admit_cached(Cached::Stored(&here), &layer.into(), Requester::Owner).await.is_ok()
             }
             None if self.access.asks_for_tickets() => {
-                self.origin.gives_first_byte(layer).await.unwrap_or(false)
+                self.parts.origin.gives_first_byte(layer).await.unwrap_or(false)
             }
             None => true,
         }

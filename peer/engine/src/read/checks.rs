@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::bounded::Lru;
 use crate::content::names::MAX_TASKS;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, internal};
 
 /// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
 #[derive(Default)]
@@ -23,11 +23,7 @@ impl Checks {
         check: impl FnOnce() -> Result<(), OpenFailure> + Send + 'static,
     ) -> Result<(), OpenFailure> {
         let begin = || {
-            let checking = tokio::task::spawn_blocking(check);
-            checking
-                .map(|ended| ended.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic))))
-                .boxed()
-                .shared()
+            tokio::task::spawn_blocking(check).map(|ended| ended.map_err(internal).flatten()).boxed().shared()
         };
         let checking = self.0.lock().get_or_insert(table, begin).clone();
         checking.await.inspect_err(|_| drop(self.0.lock().pop(&table)))

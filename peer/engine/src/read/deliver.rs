@@ -63,7 +63,7 @@ pub struct Located {
 
 impl Deliveries {
     pub fn new(files: Arc<Files>, forwarder: Arc<Forwarder>) -> Arc<Self> {
-        let patience = files.config.policy().patience_of_programs();
+        let patience = files.parts.config.policy().patience_of_programs();
         let (silent, spoiled, requested) = Default::default();
         Arc::new(Self { files, forwarder, patience, silent, spoiled, requested })
     }
@@ -77,7 +77,7 @@ impl Deliveries {
         priority: Priority,
     ) -> BoxStream<'static, io::Result<Bytes>> {
         let (task, digest) = (file.task(), file.digest.filter(|_| file.version.bytes == Some(range.length)));
-        self.files.rates.charge(task, &file.application);
+        self.files.parts.rates.charge(task, &file.application);
         let mut download = Download {
             all: self.clone(),
             task,
@@ -212,7 +212,7 @@ impl Download {
                 return Err(io::Error::other(error.clone()));
             }
             if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
-                let rates = &self.all.files.rates;
+                let rates = &self.all.files.parts.rates;
                 rates.back_to_source.pay(bytes.len()).await;
                 if let Some(rate) = rates.of_application(self.task) {
                     rate.pay(bytes.len()).await;
@@ -270,7 +270,7 @@ impl Download {
             Stir::Origin(None) => self.origin = None,
             Stir::Origin(Some(Ok((at, bytes)))) => {
                 self.origin_bytes += bytes.len() as u64;
-                self.all.files.metrics.received(Source::origin, bytes.len() as u64);
+                self.all.files.parts.metrics.received(Source::origin, bytes.len() as u64);
                 return Some(bytes.slice(self.delivery.origin_brought(at, bytes.len())));
             }
             Stir::Origin(Some(Err(error))) => {
@@ -295,7 +295,7 @@ impl Download {
     }
 
     fn ask_origin(&self, rest: ByteRange) -> Parts {
-        self.all.files.metrics.hedged_downloads.inc();
+        self.all.files.parts.metrics.hedged_downloads.inc();
         match self.all.forwarder.direct(self.file.clone(), self.access.clone(), self.url.clone()) {
             Ok(file) => file.range(rest),
             Err(error) => stream::iter([Err(error)]).boxed(),

@@ -34,7 +34,7 @@ impl Files {
             return Ok(self.checked(blob, range, parts.boxed(), true));
         }
         tracing::warn!(blob = %blob.digest, "free disk space is below store.keepFreePercent; reading a blob from its registry without caching it");
-        let opening = Box::pin(self.origin.open_blob(blob, range.offset));
+        let opening = Box::pin(self.parts.origin.open_blob(blob, range.offset));
         let read = UncachedRead {
             files: self.clone(),
             blob: opening.await.map_err(io::Error::other)?,
@@ -81,8 +81,8 @@ impl UncachedRead {
         }
         let part = self.blob.next().await.ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut part = part.map_err(io::Error::other)?;
-        self.files.metrics.received(Source::origin, part.len() as u64);
-        self.files.rates.back_to_source.pay(part.len()).await;
+        self.files.parts.metrics.received(Source::origin, part.len() as u64);
+        self.files.parts.rates.back_to_source.pay(part.len()).await;
         part.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
         self.left -= part.len() as u64;
         Ok(Some((part, self)))

@@ -27,8 +27,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::tasks::Tasks;
-use d7y_origin::{FileAccess, Origin};
+use d7y_origin::FileAccess;
 use d7y_peer_core::Stall;
 use d7y_store::Store;
 use d7y_types::{ByteRange, Content, FileRef, Priority, TaskId};
@@ -37,25 +36,15 @@ use parking_lot::Mutex;
 use self::checks::Checks;
 use self::reader::{Far, Found, Sources};
 use crate::access::Access;
-use crate::cluster::Cluster;
-use crate::config::{EngineConfig, EngineParts};
+use crate::config::EngineParts;
 use crate::failure::{OpenFailure, no_room};
 use crate::fetch::downloader::Downloader;
-use crate::metrics::Metrics;
 use crate::open::Opener;
 use crate::priorities::Priorities;
-use crate::rates::Rates;
-use crate::trust::Trust;
 
 pub struct Files {
-    config: EngineConfig,
+    parts: EngineParts,
     store: Arc<Store>,
-    origin: Arc<Origin>,
-    trust: Arc<Trust>,
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    rates: Arc<Rates>,
-    tasks: Tasks,
     access: Arc<Access>,
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
@@ -79,19 +68,12 @@ pub struct WantedRange {
 
 impl Files {
     pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
-        let EngineParts { config, origin, trust, cluster, metrics, rates, tasks, .. } = parts.clone();
-        let ((access, downloader), (priorities, checks, prefetches)) = (opener.parts(), Default::default());
+        let ((access, downloader), (priorities, checks, prefetches)) = (opener.owners(), Default::default());
         Arc::new(Self {
-            sources: Sources::new(store, &rates, opener),
+            sources: Sources::new(store, &parts.rates, opener),
             store: store.clone(),
             opener: opener.clone(),
-            config,
-            origin,
-            trust,
-            cluster,
-            metrics,
-            rates,
-            tasks,
+            parts: parts.clone(),
             access,
             downloader,
             priorities,
@@ -123,7 +105,7 @@ impl Files {
         let found = tokio::time::timeout(within, finding).await;
         let found = found.unwrap_or_else(|_| Ok(Found::Stalled(self.stall(&file, is_alive()))));
         if matches!(found, Err(_) | Ok(Found::Stalled(Stall::Silent))) {
-            self.metrics.hedged_downloads.inc();
+            self.parts.metrics.hedged_downloads.inc();
         }
         found
     }
@@ -161,10 +143,10 @@ impl Files {
     /// Classifies a swarm that has delivered nothing in time.
     fn stall(&self, file: &FileRef, is_alive: bool) -> Stall {
         match is_alive {
-            _ if self.rates.of_application(file.task()).is_some_and(|rate| rate.holds_back()) => {
+            _ if self.parts.rates.of_application(file.task()).is_some_and(|rate| rate.holds_back()) => {
                 Stall::Limited
             }
-            true if self.origin.budgets().covers(file.host()) => Stall::Limited,
+            true if self.parts.origin.budgets().covers(file.host()) => Stall::Limited,
             true => Stall::AtWork,
             false => Stall::Silent,
         }

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_origin::FileAccess;
-use d7y_types::{Content, FailureCode, TaskId};
+use d7y_types::{Content, TaskId};
 use parking_lot::Mutex;
 
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, unavailable};
 use crate::open::Opener;
 use crate::progress::Open;
 
@@ -52,7 +52,7 @@ impl PodOpenings {
             let problem = format!(
                 "this node's volumes already download {MAX_POD_OPENINGS} files, or {MAX_POD_OPENINGS_OF_A_HOST} from {host}"
             );
-            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+            return Err(unavailable(problem));
         }
         self.0.insert(task, host.to_owned());
         Ok(())

@@ -20,7 +20,7 @@ impl Files {
         }
         drop(begun);
         let this = self.clone();
-        self.tasks.background("the prefetch of a file", async move {
+        self.parts.tasks.background("the prefetch of a file", async move {
             if this.spread(file, access, unattended_lane(priority), 0).await.is_none() {
                 tracing::debug!(%task, "failed to prefetch a file; its ranges will be fetched on demand");
             }

@@ -23,7 +23,7 @@ use super::pods::PodReads;
 use crate::access::Access;
 use crate::access::cached::Cached;
 use crate::access::user::Requester;
-use crate::failure::{OpenFailure, no_room};
+use crate::failure::{OpenFailure, internal, no_room, unavailable};
 use crate::fetch::downloader::Downloader;
 use crate::fetch::{FetchError, Uncached};
 use crate::open::Opener;
@@ -62,7 +62,7 @@ pub(crate) struct Sources {
 
 impl Sources {
     pub fn new(store: &Arc<Store>, rates: &Arc<Rates>, opener: &Arc<Opener>) -> Self {
-        let (store, rates, (access, downloader)) = (store.clone(), rates.clone(), opener.parts());
+        let (store, rates, (access, downloader)) = (store.clone(), rates.clone(), opener.owners());
         let pods = Arc::new(PodReads::new(opener));
         Self { store, rates, pods, access, downloader, runs: Arc::default() }
     }
@@ -99,7 +99,7 @@ impl Sources {
         // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
         let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
             let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
-            AbortOnDropHandle::new(step).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+            AbortOnDropHandle::new(step).await.map_err(internal).flatten()
         });
         parts.boxed()
     }
@@ -137,7 +137,7 @@ impl Sources {
                         reader.fetch_ahead(&task, ByteRange::new(range.offset, ahead)).await?;
                     }
                     let uncached = reader.bring(&task, range).await?;
-                    let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+                    let mut pieces = task.chunks_in(range).map_err(internal)?;
                     if pieces.all(|number| task.readable().get(number)) {
                         return Ok(Found::In(task.device_file().clone()));
                     }
@@ -288,7 +288,7 @@ impl Reader {
 
     /// Has what is missing of a range fetched, without waiting for it.
     async fn fetch_ahead(&self, task: &Arc<Layer>, range: ByteRange) -> Result<(), OpenFailure> {
-        let wanted = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+        let wanted = task.chunks_in(range).map_err(internal)?;
         let missing: Vec<u32> = wanted.filter(|number| !task.has_data(*number)).collect();
         // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
         if !missing.is_empty() && self.sources.rates.of_application(task.digest()).is_none() {
@@ -328,7 +328,7 @@ impl Reader {
             };
             match (changed, early) {
                 (Some(Err(_)), _) => {
-                    return Err(OpenFailure::new(FailureCode::Unavailable, "the peer is stopping"));
+                    return Err(unavailable("the peer is stopping"));
                 }
                 (None, Some(early)) => {
                     if let Some(bytes) = early.read(self.rest.clone()).await {
@@ -350,9 +350,7 @@ impl Reader {
 
     async fn read_staged(&mut self, staging: &Staging, has_early: bool) -> Result<Option<Part>, OpenFailure> {
         let Some((number, piece, frame)) = staging.proven_at(self.rest.start) else {
-            let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
-            let is_far =
-                last.is_some_and(|(last, _)| self.rest.start > last.device_range().end() + FAR_AHEAD_BYTES);
+            let is_far = !staging.is_empty() && self.rest.start > staging.end() + FAR_AHEAD_BYTES;
             return Ok((is_far && self.may_be_far && !has_early).then_some(Part::FarAhead));
         };
         if matches!(frame.place, Place::Nowhere) {
@@ -394,7 +392,7 @@ impl Reader {
     async fn bring(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
         if self.sources.rates.of_application(task.digest()).is_some() {
             let table = self.sources.downloader.wake(task).await.map_err(unavailable)?;
-            let numbers = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+            let numbers = task.chunks_in(range).map_err(internal)?;
             let mut unpaid: Vec<u32> = numbers.filter(|number| !task.has_data(*number)).collect();
             while !unpaid.is_empty() {
                 let count = self.sources.rates.pay_ahead(task.digest(), &unpaid, &table).await;
@@ -430,7 +428,7 @@ pub async fn assemble(layer: Arc<Layer>, range: ByteRange, uncached: Uncached) -
         let mut out = vec![0; range.length as usize];
         assemble_into(&layer, range.offset, &uncached, &mut out).map(|()| out)
     };
-    tokio::task::spawn_blocking(read).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
+    tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
 
 fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]) -> io::Result<()> {
@@ -467,10 +465,6 @@ fn with_cause(error: FetchError) -> OpenFailure {
         FetchError::Refused(failure) => failure,
         other => unavailable(other),
     }
-}
-
-pub(super) fn unavailable(error: FetchError) -> OpenFailure {
-    OpenFailure::new(FailureCode::Unavailable, error.to_string())
 }
 
 #[cfg(test)]

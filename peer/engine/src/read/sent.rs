@@ -79,7 +79,7 @@ impl SentFile {
             // An index that cannot be read costs a SHA-256.
             let Ok(chunks) = copy.chunks() else { return Hashes::new(None, false) };
             let is_proven =
-                files.checks.has_passed(copy.pack()) || files.trust.vouches_for(&copy).unwrap_or(false);
+                files.checks.has_passed(copy.pack()) || files.parts.trust.vouches_for(&copy).unwrap_or(false);
             Hashes::new(Some(TableMatch::new(copy.pack(), chunks)), is_proven)
         };
         Ok(tokio::task::spawn_blocking(read_table).await?)

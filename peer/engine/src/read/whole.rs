@@ -12,10 +12,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::Files;
-use super::reader::{assemble, unavailable};
+use super::reader::assemble;
 use crate::access::cached::Cached;
 use crate::access::user::{self, Requester};
-use crate::failure::{OpenFailure, no_room, not_held};
+use crate::failure::{OpenFailure, internal, no_room, not_held, unavailable};
 use crate::priorities::{SHED, lane};
 use crate::stored;
 
@@ -123,11 +123,11 @@ impl Files {
 
     /// Compares a file with the digest that the caller wants, unless a trusted peer has signed its index. Blocks.
     fn check_digest(&self, task: &Arc<Layer>) -> Result<(), OpenFailure> {
-        let is_signed = self.trust.vouches_for(task).map_err(|error| OpenFailure::internal(&error))?;
+        let is_signed = self.parts.trust.vouches_for(task).map_err(internal)?;
         if is_signed || task.reference().accepts(stored::digest_of(task)?) {
             return Ok(());
         }
-        self.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
+        self.store.drop_damaged(task).map_err(internal)?;
         Err(OpenFailure::new(
             FailureCode::BadReply,
             "the data from a peer does not match the digest; try again",
@@ -136,7 +136,7 @@ impl Files {
 
     /// True when the scheduler is sure that no peer has anything of a task. One that has all says "a part" after a reboot, until it is asked.
     async fn is_held_by_nobody(&self, task: TaskId) -> bool {
-        let told = self.cluster.holders(task).await.filter(|told| !told.settling);
+        let told = self.parts.cluster.holders(task).await.filter(|told| !told.settling);
         told.and_then(|told| told.whereabouts).is_some_and(|found| found.holders.is_empty())
     }
 }
@@ -151,7 +151,7 @@ impl WholeFile {
         }
         // The blocklist may have been reloaded, and another request may have changed the rate or begun a file that was shed.
         files.access.blocklist().admit(&self.file.clone().into())?;
-        files.rates.set(task, self.rate);
+        files.parts.rates.set(task, self.rate);
         let whole = async {
             if files.sheds(&self.file, self.priority) {
                 // The sender lives as long as the engine.
@@ -208,7 +208,7 @@ impl WholeFile {
         }
         let staging = self.files.opener.running(task).and_then(|progress| progress.borrow().staging.clone());
         let Some(staging) = staging else { return Arrived::default() };
-        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+        let bytes = staging.end();
         let pieces = || {
             let device_version = staging.device_version();
             let written = (0..staging.len()).take_while(|number| staging.is_written(*number)).count();
@@ -217,10 +217,7 @@ impl WholeFile {
                 (staging.chunk(0)?.0.bytes(), File::open(staging.device_path()).ok()?);
             Some(ArrivedPieces { device, device_version, piece_bytes, bits })
         };
-        Arrived {
-            bytes: last.map_or(0, |(chunk, _)| chunk.device_range().end()),
-            pieces: shows(Cached::Arriving(staging.reference())).then(pieces).flatten(),
-        }
+        Arrived { bytes, pieces: shows(Cached::Arriving(staging.reference())).then(pieces).flatten() }
     }
 
     /// Removes a copy that no other request can find. Open descriptors stay valid, and a copy that cannot be removed now is evicted

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::follower::region;
 use crate::access::pass::Pass;
-use crate::failure::{stopping, unavailable};
+use crate::failure::{declined, stopping};
 use crate::progress::early::{Layout, Signed};
 use crate::progress::{Progress, WORKING_EVERY};
 use crate::trust::Trust;
@@ -43,7 +43,7 @@ impl EarlyRequest<'_> {
             let _ = self.send.send(Opening::Seal { pieces: number, seal }).await;
         }
         let _ = tokio::time::timeout(TAKE_TIMEOUT, self.send.closed()).await;
-        unavailable("all requested pieces were sent")
+        declined("all requested pieces were sent")
     }
 
     async fn find(
@@ -51,12 +51,12 @@ impl EarlyRequest<'_> {
         number: u32,
         progress: &mut watch::Receiver<Progress>,
     ) -> Result<(Signed, FrameLocation), Opening> {
-        let declined = || unavailable("this peer cannot send the piece before its turn");
+        let too_early = || declined("this peer cannot send the piece before its turn");
         let mut every = tokio::time::interval_at(Instant::now() + WORKING_EVERY, WORKING_EVERY);
         loop {
             let now = progress.borrow_and_update().clone();
             if now.outcome.is_some() || now.chain.iter().any(|peer| **peer == *self.asker) {
-                return Err(declined());
+                return Err(too_early());
             }
             let provenance = now.provenance.as_ref().filter(|_| now.staged_chunks > 0);
             let may_have = self.pass.check_staged(provenance, progress, self.send).await?;
@@ -64,20 +64,20 @@ impl EarlyRequest<'_> {
                 _ if !may_have => None,
                 Some(early) => Some(early),
                 None if now.staged_chunks == 0 => None,
-                None => return Err(declined()),
+                None => return Err(too_early()),
             };
             if let Some(staged) = early.and_then(|early| self.staged(&now, early.layout(), number)) {
-                return staged.ok_or_else(declined);
+                return staged.ok_or_else(too_early);
             }
             let fetched = async { Some(early?.piece_at(early?.layout().range(number).offset).await) };
             tokio::select! {
                 biased;
                 Some(fetched) = fetched => if fetched.is_some() || early.is_some_and(|it| it.has_failed()) {
-                    return fetched.ok_or_else(declined);
+                    return fetched.ok_or_else(too_early);
                 },
-                _ = every.tick() => self.send.send(Opening::Working).await.map_err(|_| declined())?,
+                _ = every.tick() => self.send.send(Opening::Working).await.map_err(|_| too_early())?,
                 changed = progress.changed() => changed.map_err(|_| stopping())?,
-                () = self.send.closed() => return Err(declined()),
+                () = self.send.closed() => return Err(too_early()),
             }
         }
     }

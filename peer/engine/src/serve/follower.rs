@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::pass::Pass;
-use crate::failure::{failed, stopping, unavailable};
+use crate::failure::{declined, failed, stopping};
 use crate::pipeline::staged::may_be_staged;
 use crate::progress::{Outcome, Progress, WORKING_EVERY};
 use crate::stored::on_disk;
@@ -36,8 +36,8 @@ pub struct Follower<'a> {
     queued: watch::Sender<()>,
     /// On a seed, a piece that was sent counts as read. A node keeps it for its own programs.
     sending_is_reading: bool,
-    /// The address at which it passes them on, if it does.
-    relay: Option<String>,
+    /// It has named an address at which it passes them on.
+    is_relay: bool,
     /// It gets no pieces: it wants none, or the content is a layer.
     is_index_only: bool,
     /// Signs of life that it has seen.
@@ -74,7 +74,7 @@ impl<'a> Follower<'a> {
             cursor: None,
             queued: watch::Sender::new(()),
             sending_is_reading: false,
-            relay: open.relay.clone(),
+            is_relay: open.relay.is_some(),
             is_index_only: open.index_only || !open.content.is_verbatim(),
             signs: 0,
             known: 0,
@@ -109,19 +109,15 @@ impl<'a> Follower<'a> {
                 return stopping();
             }
             if now.chain.iter().any(|peer| **peer == *self.asker) {
-                return unavailable("this peer is itself waiting to get the layer from the requesting peer");
+                return declined("this peer is itself waiting to get the layer from the requesting peer");
             }
             if self.chain != now.chain {
                 self.chain = now.chain.clone();
-                if self.send.send(Opening::Following(now.chain.to_vec())).await.is_err() {
-                    return unavailable("the requesting peer disconnected");
-                }
+                let _ = self.send.send(Opening::Following(now.chain.to_vec())).await;
             }
             if now.supplied && !std::mem::replace(&mut self.supplied, true) {
                 // Who gets pieces sees it by them, and this may be all that another one gets.
-                if self.send.send(Opening::Supplied).await.is_err() {
-                    return unavailable("the requesting peer disconnected");
-                }
+                let _ = self.send.send(Opening::Supplied).await;
             }
             if now.is_queued && !now.supplied && !std::mem::replace(&mut self.knows_queue, true) {
                 let _ = self.send.send(Opening::Queued).await;
@@ -141,7 +137,7 @@ impl<'a> Follower<'a> {
                 if !now.reads_origin()
                     && file.chunk(self.sent).is_some_and(|(_, it)| matches!(it.place, Place::Nowhere))
                 {
-                    return unavailable("this peer has discarded the next piece, because its disk is slow");
+                    return declined("this peer has discarded the next piece, because its disk is slow");
                 }
             }
             // A piece that waited for credit here would keep signs of life and the index waiting, too.
@@ -160,7 +156,7 @@ impl<'a> Follower<'a> {
                 },
             };
             if !passed_on {
-                return unavailable("the requesting peer disconnected");
+                return declined("the requesting peer disconnected");
             }
         }
     }
@@ -178,7 +174,7 @@ impl<'a> Follower<'a> {
         if let Err(refusal) = self.pass.check_task(&layer, running, self.send).await {
             return refusal;
         }
-        send_small(&layer, self.send, self.sent, self.relay.as_deref()).await;
+        send_small(&layer, self.send, self.sent, self.is_relay).await;
         index_of(layer).await
     }
 
@@ -262,10 +258,10 @@ impl<'a> Follower<'a> {
 
 /// Sends the piece of a small file ahead of its index, which spares the asker a second connection: unless it has the piece, or names
 /// no address as a relay, and so takes nothing that it has not asked for.
-async fn send_small(file: &Layer, send: &Feeder, has: u32, relay: Option<&str>) {
+async fn send_small(file: &Layer, send: &Feeder, has: u32, is_relay: bool) {
     if file.is_small()
         && has == 0
-        && relay.is_some()
+        && is_relay
         && let Some(record) = file.held_chunks().and_then(|chunks| Some(chunks.first()?.encode()))
         && let Some(location) = file.frame(0)
     {

@@ -17,7 +17,6 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
-use d7y_chassis::tasks::Tasks;
 use d7y_peer_core::policy::SLOW_READ;
 use d7y_store::{Layer, Store};
 use d7y_transfer::{
@@ -33,28 +32,23 @@ use self::follower::{Follower, region};
 use self::origin_request::OriginRequest;
 use crate::access::Access;
 use crate::access::pass::Pass;
-use crate::config::{EngineConfig, EngineParts};
+use crate::config::EngineParts;
 use crate::content::cold::ColdReads;
-use crate::content::suppliers::Node;
+use crate::content::names::Names;
+use crate::content::suppliers::{Node, Suppliers};
 use crate::content::{OriginReads, is_local};
 use crate::documents::Documents;
-use crate::failure::{OpenFailure, failed, stopping, unavailable};
+use crate::failure::{declined, failed, internal, stopping};
 use crate::fetch::downloader::Downloader;
-use crate::metrics::Metrics;
 use crate::open::Opener;
 use crate::progress::{self, Outcome, Progress};
-use crate::rates::Rates;
-use crate::trust::Trust;
 
 #[derive(Clone)]
 pub struct Uploads {
-    config: EngineConfig,
-    peer_id: Arc<str>,
+    parts: EngineParts,
     store: Arc<Store>,
-    trust: Arc<Trust>,
-    metrics: Arc<Metrics>,
-    rates: Arc<Rates>,
-    tasks: Tasks,
+    names: Arc<Names>,
+    suppliers: Arc<Suppliers>,
     spans: Spans,
     access: Arc<Access>,
     opener: Arc<Opener>,
@@ -73,25 +67,19 @@ impl Uploads {
         opener: &Arc<Opener>,
         documents: Arc<Documents>,
     ) -> Arc<Self> {
-        let EngineParts { config, identity, trust, metrics, rates, tasks, .. } = parts.clone();
-        let (access, downloader) = opener.parts();
-        let (peer_id, store, opener, promised) =
-            (identity.name().clone(), reads.store.clone(), opener.clone(), Arc::default());
+        let (access, downloader) = opener.owners();
         Arc::new(Self {
-            cold: ColdReads::new(reads, &tasks, &parts.seeds, &peer_id),
-            config,
-            peer_id,
-            store,
-            trust,
-            metrics,
-            rates,
-            tasks,
+            cold: ColdReads::new(reads, parts),
+            parts: parts.clone(),
+            store: reads.store.clone(),
+            names: reads.names.clone(),
+            suppliers: reads.suppliers.clone(),
             spans,
             access,
-            opener,
+            opener: opener.clone(),
             downloader,
             documents,
-            promised,
+            promised: Arc::default(),
         })
     }
 
@@ -102,7 +90,7 @@ impl Uploads {
 
     /// Finds a frame again just before it is sent, so that a queue of uploads keeps no discarded piece in memory.
     fn find_later(&self, layer: Arc<Layer>, number: u32, was_buffered: bool) -> FromMemory {
-        let (cold, is_seed) = (self.cold.clone(), self.config.seed);
+        let (cold, is_seed) = (self.cold.clone(), self.parts.config.seed);
         FromMemory(Arc::new(move || {
             if let Some(frame) = layer.send_unwritten(number, is_seed) {
                 return Ok(Some(frame));
@@ -124,7 +112,7 @@ impl Uploads {
 
     /// Serves an opening, and returns its last message.
     async fn serve(&self, open: Open, asker: Client, send: &Feeder) -> Opening {
-        let (task, closing) = (open.content.task(), self.tasks.shutdown().closing());
+        let (task, closing) = (open.content.task(), self.parts.tasks.shutdown().closing());
         if let Some(grant) = &open.grant {
             self.opener.take_grant(&open.content, grant);
         }
@@ -143,14 +131,14 @@ impl Uploads {
             let request = EarlyRequest {
                 asker: asker.peer_id,
                 pass,
-                is_seed: self.config.seed,
-                trust: &self.trust,
+                is_seed: self.parts.config.seed,
+                trust: &self.parts.trust,
                 send,
             };
             return self.serve_early(request, &open, &asker.party).await;
         }
         let follower =
-            Follower::new(&open, asker.peer_id, pass, send, closing.clone()).on_seed(self.config.seed);
+            Follower::new(&open, asker.peer_id, pass, send, closing.clone()).on_seed(self.parts.config.seed);
         match (self.opener.open_for_peer(&open.content, &asker.party).await, open.purpose) {
             (Err(failure), _) => failed(failure),
             (Ok(progress::Open::Ready(ready)), Purpose::Index) => {
@@ -173,13 +161,13 @@ impl Uploads {
 
     /// Early pieces are only for the followers of an opening that is running.
     async fn serve_early(&self, request: EarlyRequest<'_>, open: &Open, party: &Party) -> Opening {
-        let over = || unavailable("this peer is not downloading the file");
+        let over = || declined("this peer is not downloading the file");
         if !self.opener.is_opening(open.content.task()) {
             return over();
         }
         match self.opener.open_for_peer(&open.content, party).await {
             Ok(progress::Open::Following(progress)) => {
-                let closing = self.tasks.shutdown().closing();
+                let closing = self.parts.tasks.shutdown().closing();
                 closing.run_until_cancelled(request.answer(open, progress)).await.unwrap_or_else(stopping)
             }
             Ok(progress::Open::Ready(_)) => over(),
@@ -193,8 +181,8 @@ impl Uploads {
             return;
         }
         let (promised, downloader) = (self.promised.clone(), self.downloader.clone());
-        let closing = self.tasks.shutdown().closing();
-        self.tasks.detach("back to source once open", async move {
+        let closing = self.parts.tasks.shutdown().closing();
+        self.parts.tasks.detach("back to source once open", async move {
             let outcome = closing.run_until_cancelled(progress::outcome(progress)).await;
             promised.lock().remove(&task);
             if let Some(Outcome::Ready(ready)) = outcome
@@ -207,10 +195,10 @@ impl Uploads {
 
     /// Signs an index on the blocking pool, because that takes as long as the index is.
     async fn vouched(&self, sealed: Bytes) -> Opening {
-        let trust = self.trust.clone();
+        let trust = self.parts.trust.clone();
         match tokio::task::spawn_blocking(move || trust.vouch(sealed)).await {
             Ok(sealed) => Opening::Index(sealed),
-            Err(panic) => failed(OpenFailure::internal(&panic)),
+            Err(panic) => failed(internal(panic)),
         }
     }
 }
@@ -218,8 +206,8 @@ impl Uploads {
 impl Provider for Uploads {
     fn open(&self, open: Open, asker: Client) -> Feed {
         let (this, (send, mut receive)) = (self.clone(), Feed::channel());
-        receive.rates = self.rates.of_upload(open.content.task(), open.content.application());
-        self.tasks.detach("serve an opening", async move {
+        receive.rates = self.parts.rates.of_upload(open.content.task(), open.content.application());
+        self.parts.tasks.detach("serve an opening", async move {
             if matches!(open.purpose, Purpose::Document | Purpose::KeepDocument) {
                 tokio::select! {
                     answer = Box::pin(this.documents.answer(&open)) => drop(send.send(answer).await),
@@ -227,9 +215,9 @@ impl Provider for Uploads {
                 }
                 return;
             }
-            let (task, suppliers) = (open.content.task(), this.opener.suppliers());
+            let (task, suppliers) = (open.content.task(), &this.suppliers);
             if open.for_pod {
-                this.opener.hear_of_pod(&open.content);
+                this.names.hear_of_pod(&open.content);
             }
             if open.supplies {
                 let name = asker.party.name.clone().unwrap_or_else(|| asker.peer_id.clone());
@@ -253,7 +241,7 @@ impl Provider for Uploads {
     fn frame(&self, pack: PackId, number: u32) -> Option<Region> {
         let known = self.known(pack)?;
         let frame = known.frame(number)?;
-        let may_be_cold = self.config.seed && frame.length > 0 && !known.is_small();
+        let may_be_cold = self.parts.config.seed && frame.length > 0 && !known.is_small();
         let memory =
             (may_be_cold || !frame.is_in_file()).then(|| self.find_later(known, number, !frame.is_in_file()));
         Some(Region { memory, ..region(frame) })
@@ -280,7 +268,7 @@ impl Provider for Uploads {
         // After a restart nobody here has opened it.
         if !self.downloader.is_engaged(&known) && self.promised.lock().insert(pack.layer) {
             let (downloader, promised) = (self.downloader.clone(), self.promised.clone());
-            self.tasks.detach("engage a layer for another peer", async move {
+            self.parts.tasks.detach("engage a layer for another peer", async move {
                 downloader.engage(&known).await;
                 promised.lock().remove(&pack.layer);
             });
@@ -298,7 +286,7 @@ impl Provider for Uploads {
         let Some(known) = self.known(pack) else { return false };
         let is_right = |ticket| AccessKey(known.table_key()).has_made(ticket, pack.layer, channel);
         let is_admitted = self.access.is_known_public(&known) || ticket.is_some_and(is_right);
-        self.metrics.refused_tickets.inc_by((!is_admitted).into());
+        self.parts.metrics.refused_tickets.inc_by((!is_admitted).into());
         is_admitted
     }
 
@@ -307,12 +295,12 @@ impl Provider for Uploads {
     }
 
     fn upload_rates(&self, pack: PackId) -> Throttles {
-        let of = |known: Arc<Layer>| self.rates.of_upload(pack.layer, known.reference().application());
+        let of = |known: Arc<Layer>| self.parts.rates.of_upload(pack.layer, known.reference().application());
         self.known(pack).map(of).unwrap_or_default()
     }
 
     fn uploaded(&self, bytes: u64) {
-        self.metrics.uploaded_bytes.inc_by(bytes);
+        self.parts.metrics.uploaded_bytes.inc_by(bytes);
     }
 
     fn served(&self, served: &Served) {
@@ -336,6 +324,6 @@ impl Provider for Uploads {
     }
 
     fn peer_id(&self) -> String {
-        self.peer_id.to_string()
+        self.parts.identity.name().to_string()
     }
 }

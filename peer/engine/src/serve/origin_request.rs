@@ -6,7 +6,7 @@ use d7y_store::Layer;
 use d7y_transfer::{Feeder, Opening};
 use tokio::sync::watch;
 
-use crate::failure::{failed, unavailable};
+use crate::failure::{declined, failed};
 use crate::fetch::downloader::Downloader;
 use crate::progress::{self, Outcome, Progress};
 
@@ -46,7 +46,7 @@ impl OriginRequest {
         let outcome = tokio::select! {
             biased;
             outcome = ended => outcome,
-            () = send.closed() => return unavailable("the requesting peer disconnected"),
+            () = send.closed() => return declined("the requesting peer disconnected"),
         };
         match outcome {
             Outcome::Ready(ready) => self.answer(downloader, ready).await,

@@ -11,11 +11,9 @@ mod shelf;
 
 use std::collections::HashMap;
 use std::io;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::tasks::Tasks;
 use d7y_image::LayerIndex;
 use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP, WORKING_COUNTS};
 use d7y_proto::local::RecordTrace;
@@ -24,7 +22,6 @@ use d7y_store::{Layer, Store};
 use d7y_types::{LayerRef, Sha256Digest, TaskId, repository_trace_key};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, Shared, join, join_all};
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
-use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::timeout;
@@ -34,7 +31,8 @@ use self::paths::FilePart;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
 use self::runs::{Placed, ReadOrder, in_order, joined, runs_of, thinned};
 pub(crate) use self::shelf::Shelf;
-use crate::cluster::Cluster;
+use crate::bounded::Lru;
+use crate::config::EngineParts;
 use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
 use crate::progress::Open;
@@ -42,7 +40,7 @@ use crate::progress::Open;
 /// A trace of a million chunk runs is not a start-up any more.
 const MAX_TRACE_BYTES: usize = 4 << 20;
 /// The images whose layers are remembered for their recordings.
-const MAX_IMAGES: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
+const MAX_IMAGES: usize = 64;
 /// The layers of the previous release whose files are looked up, and the time that each may take.
 const MAX_REPLACED_LAYERS: usize = 16;
 const INDEX_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,10 +52,9 @@ const MIN_GAIN: usize = 20;
 pub struct Traces {
     shelf: Arc<Shelf>,
     store: Arc<Store>,
-    cluster: Arc<Cluster>,
+    parts: EngineParts,
     downloader: Arc<Downloader>,
-    tasks: Tasks,
-    images: Mutex<LruCache<Sha256Digest, Image>>,
+    images: Mutex<Lru<Sha256Digest, Image, MAX_IMAGES>>,
 }
 
 #[derive(Clone, Default)]
@@ -80,13 +77,12 @@ type Opens = HashMap<TaskId, OpeningLayer>;
 impl Traces {
     pub(crate) fn new(
         store: &Arc<Store>,
+        parts: &EngineParts,
         shelf: Arc<Shelf>,
-        cluster: Arc<Cluster>,
         downloader: Arc<Downloader>,
-        tasks: Tasks,
     ) -> Arc<Self> {
-        let images = LruCache::new(MAX_IMAGES).into();
-        Arc::new(Self { shelf, store: store.clone(), cluster, downloader, tasks, images })
+        let (store, parts) = (store.clone(), parts.clone());
+        Arc::new(Self { shelf, store, parts, downloader, images: Mutex::default() })
     }
 
     /// Prefetches for an image in the background, as its layers open. Returns true if the image has a trace of its own.
@@ -103,7 +99,7 @@ impl Traces {
         let opens: Opens =
             opens.into_iter().map(|(task, open)| (task, open.ready().boxed().shared())).collect();
         let has_trace = !own.is_empty();
-        self.tasks.background("replay a trace", async move {
+        self.parts.tasks.background("replay a trace", async move {
             let predict = this.predict(manifest, &layers, &opens, &own).map(|()| drop(predicting));
             let _ = timeout(WORKING_COUNTS, join(this.prefetch(&opens, &own), predict)).await;
         });
@@ -293,11 +289,10 @@ impl Traces {
 
     /// From this node's disk, else from the cluster.
     async fn find(&self, manifest: Sha256Digest) -> RecordTrace {
-        let trace = match self.on_disk(manifest).await {
-            Some(trace) => Some(trace),
-            None => self.in_cluster(manifest).await,
-        };
-        trace.unwrap_or_default()
+        match self.on_disk(manifest).await {
+            Some(trace) => trace,
+            None => self.in_cluster(manifest).await.unwrap_or_default(),
+        }
     }
 
     async fn on_disk(&self, key: Sha256Digest) -> Option<RecordTrace> {
@@ -307,7 +302,7 @@ impl Traces {
     }
 
     async fn in_cluster(&self, key: Sha256Digest) -> Option<RecordTrace> {
-        decode(&self.cluster.trace(key, TRACE_LOOK_UP).await?)
+        decode(&self.parts.cluster.trace(key, TRACE_LOOK_UP).await?)
     }
 
     async fn publish(&self, key: Sha256Digest, trace: &RecordTrace) -> io::Result<()> {
@@ -316,8 +311,10 @@ impl Traces {
             return Ok(());
         }
         let (shelf, kept) = (self.shelf.clone(), body.clone());
-        tokio::task::spawn_blocking(move || shelf.keep(key, &kept)).await.map_err(io::Error::other)??;
-        self.cluster.publish_trace(key, body);
+        tokio::task::spawn_blocking(move || shelf.keep_as(key.to_hex(), &kept))
+            .await
+            .map_err(io::Error::other)??;
+        self.parts.cluster.publish_trace(key, body);
         Ok(())
     }
 }

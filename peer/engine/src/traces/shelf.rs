@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use d7y_chassis::durable::{self, Readers};
 use d7y_store::Store;
-use d7y_types::{BLOCK_BYTES, Sha256Digest};
+use d7y_types::BLOCK_BYTES;
 use parking_lot::Mutex;
 
 /// Enough for some thousand images; the oldest go. A small store gives them only a part of its limit.
@@ -50,11 +50,6 @@ impl Shelf {
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
-    }
-
-    /// Takes a trace in when there is room for it; it is only advice.
-    pub fn keep(&self, image: Sha256Digest, body: &[u8]) -> io::Result<()> {
-        self.keep_as(image.to_hex(), body)
     }
 
     /// The rest of each name that begins with `prefix`. It waits for a write in progress.
@@ -106,6 +101,8 @@ fn blocks(bytes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use d7y_types::Sha256Digest;
+
     use super::*;
     use crate::testing::TestStore;
 
@@ -121,7 +118,7 @@ mod tests {
         let room = (shelf.budget_bytes() / BLOCK_BYTES) as u8;
         assert!((2..9).contains(&room));
         for image in 0..9 {
-            shelf.keep(Sha256Digest([image; 32]), &[image; 100]).unwrap();
+            shelf.keep_as(Sha256Digest([image; 32]).to_hex(), &[image; 100]).unwrap();
         }
         let kept = |shelf: &Shelf| shelf.kept.lock().iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
         let newest: Vec<_> = (9 - room..9).map(|image| Sha256Digest([image; 32]).to_hex()).collect();
@@ -129,8 +126,8 @@ mod tests {
         assert_eq!(names().len(), newest.len());
         assert_eq!(store.store.usage().kept_bytes, u64::from(room) * BLOCK_BYTES);
 
-        shelf.keep(Sha256Digest([8; 32]), &[7; 50]).unwrap();
-        shelf.keep(Sha256Digest([1; 32]), &vec![1; shelf.budget_bytes() as usize + 1]).unwrap();
+        shelf.keep_as(Sha256Digest([8; 32]).to_hex(), &[7; 50]).unwrap();
+        shelf.keep_as(Sha256Digest([1; 32]).to_hex(), &vec![1; shelf.budget_bytes() as usize + 1]).unwrap();
         assert_eq!(kept(&shelf), newest, "one a name, and none that is larger than all may be");
         assert_eq!(fs::read(shelf.path(&newest[newest.len() - 1])).unwrap(), [7; 50]);
 

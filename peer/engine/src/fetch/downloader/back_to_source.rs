@@ -11,7 +11,7 @@ use super::bring::Lost;
 use super::requests::NoConsent;
 use crate::content::is_local;
 use crate::content::names::Asker;
-use crate::failure::{OpenFailure, chain};
+use crate::failure::{OpenFailure, chain, unavailable};
 use crate::fetch::context::stock;
 use crate::fetch::dedup::Urgency;
 use crate::fetch::handle::{Command, Job, Work};
@@ -27,7 +27,8 @@ impl Downloader {
     ) -> Result<(), OpenFailure> {
         // The loop does not wait for the disk.
         let _awake = if self.store.present(&layer).is_full() { None } else { self.wake(&layer).await.ok() };
-        self.fetcher.asked_to_read(layer, asker, first).await
+        let answer = self.fetcher.ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await;
+        answer.unwrap_or_else(|| Err(unavailable("this peer is stopping")))
     }
 
     /// Does a job in a task of its own, and tells the loop of its end.

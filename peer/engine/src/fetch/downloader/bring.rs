@@ -185,9 +185,8 @@ impl Downloader {
             return Ok(Brought::default());
         }
         self.dedup.look(layer).await;
-        let (here, elsewhere): (Vec<u32>, Vec<u32>) =
+        let (here, mut wanted): (Vec<u32>, Vec<u32>) =
             missing.into_iter().partition(|number| layer.may_be_here(*number));
-        let mut wanted = elsewhere;
         let mut last_from = None;
         if !here.is_empty() {
             let (lost, reused) = self.recover(layer, here).await;

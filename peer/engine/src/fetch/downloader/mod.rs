@@ -28,7 +28,7 @@ use crate::config::{EngineConfig, EngineParts};
 use crate::content::OriginReads;
 use crate::decoding::Decoding;
 use crate::fetch::FetchLoop;
-use crate::fetch::context::{Engaged, FetchContext, inventory_state};
+use crate::fetch::context::{Engaged, FetchContext};
 use crate::fetch::dedup::Dedup;
 use crate::fetch::handle::{Command, Fetcher, Interest};
 use crate::fetch::recheck::Rechecker;
@@ -67,7 +67,7 @@ impl Downloader {
             store: store.clone(),
             metrics: parts.metrics.clone(),
             haves: Arc::default(),
-            cluster: cluster.clone(),
+            cluster,
             engaged: Engaged::default(),
             role: config.role(),
             background: config.background,
@@ -78,7 +78,7 @@ impl Downloader {
             tasks: tasks.clone(),
             turn: Arc::new(Semaphore::new(1)),
         };
-        store.layers().iter().for_each(|layer| cluster.announce(layer.digest(), inventory_state(layer)));
+        store.layers().iter().for_each(|layer| context.announce(layer));
         let this = Arc::new(Self {
             dedup: Dedup::new(store.clone(), trust, config.background),
             access: access.clone(),
@@ -133,7 +133,7 @@ impl Downloader {
 
     /// Tells the scheduler and the connected peers about a task that has just got its index.
     pub(crate) fn announce(&self, ready: &Arc<Layer>) {
-        self.context.cluster.announce(ready.digest(), inventory_state(ready));
+        self.context.announce(ready);
         self.context.haves.announce_all(ready);
     }
 

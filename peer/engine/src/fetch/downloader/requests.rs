@@ -6,11 +6,11 @@ use bytes::Bytes;
 use d7y_peer_core::policy::{PARENT_GREETS, SILENT_PARENT};
 use d7y_store::Layer;
 use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
-use d7y_types::{Content, FailureCode};
+use d7y_types::Content;
 
 use super::Downloader;
 use crate::content::key::KeyKind;
-use crate::failure::{OpenFailure, unreachable};
+use crate::failure::{OpenFailure, internal, unavailable, unreachable};
 
 /// The reason why a peer that was asked does not go back to source for a layer.
 #[derive(Debug, thiserror::Error)]
@@ -68,10 +68,7 @@ impl Downloader {
         match answer {
             Opened::Index(sealed) => Ok(sealed),
             Opened::Failed { code, message } => Err(OpenFailure::new(code, message)),
-            _ => Err(OpenFailure::new(
-                FailureCode::Unavailable,
-                "the requested peer does not have the layer or file yet",
-            )),
+            _ => Err(unavailable("the requested peer does not have the layer or file yet")),
         }
     }
 
@@ -82,11 +79,9 @@ impl Downloader {
         let room = self.decoding.room_for(&sealed).await;
         let (this, layer) = (self.origin_reads.clone(), layer.clone());
         let mend = move || {
-            let index = this.trust.open(layer.reference(), &sealed, &room);
-            index.map_err(|error| OpenFailure::internal(&error))?;
-            this.store.mend_index(&layer, &sealed).map_err(|error| OpenFailure::internal(&error))
+            this.trust.open(layer.reference(), &sealed, &room).map_err(internal)?;
+            this.store.mend_index(&layer, &sealed).map_err(internal)
         };
-        let done = tokio::task::spawn_blocking(mend).await;
-        done.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+        tokio::task::spawn_blocking(mend).await.map_err(internal)?
     }
 }
