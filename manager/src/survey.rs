@@ -88,7 +88,7 @@ pub(crate) struct Cluster {
 #[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
 pub(crate) struct Sum {
     count: u64,
-    /// Peers that do not count `plain_pull_bytes`, because they or their scheduler are too old.
+    /// Always 0, for clients of release 0.5.0.
     uncounted: u64,
     store_bytes: u64,
     traffic: Traffic,
@@ -224,9 +224,6 @@ impl Survey {
     pub async fn census(&self, scheduler: &member::Model) -> Result<Census, String> {
         match tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await {
             Ok(Ok(census)) => Ok(census.into_inner()),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                Err("the scheduler is older than the manager; upgrade it".into())
-            }
             Ok(Err(status)) => Err(said(&status)),
             Err(_) => Err(format!("no answer in {EVERY:?}")),
         }
@@ -334,11 +331,7 @@ impl Cluster {
             self.schedulers.iter().map(|scheduler| scheduler.version.as_str()).collect();
         for (peer, _) in &self.peers {
             if peer.is_seed { &mut self.seeds } else { &mut self.nodes }.add(peer);
-            versions.extend(
-                peer.vitals
-                    .as_ref()
-                    .map(|vitals| if vitals.version.is_empty() { "older" } else { &vitals.version }),
-            );
+            versions.extend(peer.vitals.as_ref().map(|vitals| vitals.version.as_str()));
             self.problems.extend(problems_of(peer));
         }
         self.zones = zones_of(self.peers.iter().map(|(peer, _)| peer));
@@ -367,7 +360,6 @@ impl Sum {
         self.per_second = self.per_second.plus(peer.per_second.unwrap_or_default());
         let Some(vitals) = &peer.vitals else { return };
 
-        self.uncounted += u64::from(vitals.platform.is_empty());
         self.store_bytes = self.store_bytes.saturating_add(vitals.store_bytes);
         for (sum, count) in self.cold_starts.iter_mut().zip(&vitals.cold_starts) {
             *sum = sum.saturating_add(*count);

@@ -11,7 +11,6 @@ export type Traffic = {
 export type Zone = { name: string; peers: number; traffic: Traffic; per_second: Traffic };
 export type Sum = {
   count: number;
-  uncounted: number;
   store_bytes: number;
   traffic: Traffic;
   per_second: Traffic;

@@ -19,7 +19,6 @@ export const zh = {
   "{0} of it from origins": "其中回源 {0}",
   "Registry traffic saved": "节省的回源流量",
   "{0} read from origins, {1} with plain pulls": "回源 {0}，直接拉取需 {1}",
-  "{0} read from origins; older nodes and schedulers do not count plain pulls": "回源 {0}；旧版本的节点和调度器不统计直接拉取量",
   Cache: "缓存",
   Zones: "可用区",
   "Received from other zones": "来自其他可用区",

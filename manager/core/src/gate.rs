@@ -30,8 +30,6 @@ pub enum Answer {
     HasAllBut(BTreeSet<usize>),
     /// It cannot use the content, or did not answer.
     Problem(String),
-    /// It is connected, but it or its scheduler is of a release without checks. Its finished download counts.
-    TooOld,
 }
 
 /// When a job that cannot succeed any more ends.
@@ -263,7 +261,6 @@ impl Gate {
                 State::Warm
             }
             (Progress::Done, Some(Some(Answer::HasAllBut(_)))) => State::Pending(LOST.to_owned()),
-            (Progress::Done, Some(Some(Answer::TooOld))) => State::Unchecked,
             (Progress::Done, Some(_)) => problem.unwrap_or_else(|| State::fault("it was not checked", false)),
         }
     }
@@ -285,7 +282,7 @@ impl Record {
                 let since = *self.problem_since.get_or_insert(now);
                 self.problem = Some(State::fault(why, now >= since + RECOVERY));
             }
-            Answer::HasAllBut(_) | Answer::TooOld => (self.problem_since, self.problem) = (None, None),
+            Answer::HasAllBut(_) => (self.problem_since, self.problem) = (None, None),
         }
         self.losses += u32::from(matches!(answer, Answer::HasAllBut(lacking) if !lacking.is_empty()));
     }

@@ -40,7 +40,7 @@ pub struct Outcome {
 pub struct Holders {
     pub seeds: usize,
     pub nodes: usize,
-    /// Those of them that are too old to be checked. They count by their finished downloads, and have no keep time.
+    /// Those of them that were not checked again. It is 0, except in jobs that ended before release 0.6.0.
     #[serde(default)]
     pub unchecked: usize,
 }
@@ -49,8 +49,6 @@ pub struct Holders {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
     Warm,
-    /// It has finished, and is too old to be checked.
-    Unchecked,
     /// It may still get the content. The reason is empty during an ordinary download.
     Pending(String),
     Failed(String),
@@ -71,9 +69,8 @@ impl State {
     pub fn worsen(&mut self, other: Self) {
         let rank = |state: &Self| match state {
             Self::Warm => 0,
-            Self::Unchecked => 1,
-            Self::Pending(why) => 2 + u8::from(!why.is_empty()),
-            Self::Failed(_) => 4,
+            Self::Pending(why) => 1 + u8::from(!why.is_empty()),
+            Self::Failed(_) => 3,
         };
         if rank(&other) > rank(self) {
             *self = other;
@@ -87,7 +84,7 @@ impl State {
     /// None for a peer that has the content.
     pub fn reason(&self) -> Option<&str> {
         match self {
-            Self::Warm | Self::Unchecked => None,
+            Self::Warm => None,
             Self::Pending(why) | Self::Failed(why) => Some(why),
         }
     }
@@ -201,7 +198,6 @@ impl Outcome {
         let states: Vec<_> = chosen().map(|(_, name, state)| (name, state)).collect();
         let has_no_node = |it: &Tally<'_>| it.count(|_| true).1 == 0 && it.target.pod.is_none();
         let only_seeds = verdict == Verdict::Success && tallies.iter().all(has_no_node);
-        let unchecked = states.iter().filter(|(_, state)| **state == State::Unchecked).map(|(name, _)| *name);
         let mut parts: Vec<_> = failures(&states).into_iter().collect();
         parts.extend(tallies.iter().filter_map(Tally::shortfall));
         parts.extend(pending(&states));
@@ -222,9 +218,6 @@ impl Outcome {
             name_some(too_small)
                 .map(|it| format!("left out, because they have too little of a resource: {it}")),
         );
-        parts.extend(name_some(unchecked.clone()).map(|names| {
-            format!("not checked again, because the peer or its scheduler is of an older release, so the finished download counts: {names}")
-        }));
         parts.extend(only_seeds.then(|| "no node is known, so only seeds were preheated".to_owned()));
         let lacking = own.iter().flat_map(|tally| {
             let peers = tally.chosen.iter().filter_map(|(name, state)| Some((name, state.reason()?)));
@@ -233,7 +226,7 @@ impl Outcome {
         Self {
             verdict,
             note: parts.join("; "),
-            holders: Holders { seeds, nodes: holders().count() - seeds, unchecked: unchecked.count() },
+            holders: Holders { seeds, nodes: holders().count() - seeds, unchecked: 0 },
             lacking: lacking.collect(),
             missed: missed().map(|(cluster, name)| (cluster.id, name.to_owned())).collect(),
         }

@@ -32,7 +32,7 @@ pub struct Cluster {
 pub struct Peer {
     pub role: Role,
     pub is_connected: bool,
-    /// The manager's own for a connected peer that reports none, and empty for an offline one.
+    /// Empty for an offline peer.
     pub platform: String,
     /// None for an offline peer whose labels are unknown. Every selector matches such a peer, so that it counts as missing.
     pub labels: Option<Labels>,

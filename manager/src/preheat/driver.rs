@@ -319,9 +319,7 @@ impl<'a> Driver<'a> {
                     wire::Check { jobs: orders.iter().map(|(name, _)| name.clone()).collect(), skips_keep };
                 let said =
                     self.site.schedulers.query(scheduler, peers, wire::query::Kind::Check(check)).await;
-                let read = |said: wire::Answer| {
-                    ((cluster, said.peer.clone()), answer_of(&said, &orders, &views[&cluster]))
-                };
+                let read = |said: wire::Answer| ((cluster, said.peer.clone()), answer_of(&said, &orders));
                 said.into_iter().map(read).collect::<Vec<_>>()
             });
         }
@@ -361,17 +359,14 @@ async fn prepare_within(
 }
 
 /// `orders` has the name of each order that was checked, with its job.
-fn answer_of(said: &wire::Answer, orders: &[(String, usize)], view: &View) -> Answer {
+fn answer_of(said: &wire::Answer, orders: &[(String, usize)]) -> Answer {
     let lacking = orders.iter().filter(|(name, _)| said.lacking_jobs.contains(name));
-    let problem = match (said.delivery(), view.unhealthy(&said.peer)) {
-        (Delivery::Answered, _) if said.problem.is_empty() => {
-            return Answer::HasAllBut(lacking.map(|(_, job)| *job).collect());
+    match said.delivery() {
+        Delivery::Answered if said.problem.is_empty() => {
+            Answer::HasAllBut(lacking.map(|(_, job)| *job).collect())
         }
-        (Delivery::Unsupported, None) => return Answer::TooOld,
-        (Delivery::Unsupported, Some(why)) => why,
-        (Delivery::Answered, _) => &said.problem,
-        (Delivery::NotConnected, _) => "it is offline",
-        (Delivery::TimedOut | Delivery::Unspecified, _) => NO_ANSWER,
-    };
-    Answer::Problem(clipped(problem))
+        Delivery::Answered => Answer::Problem(clipped(&said.problem)),
+        Delivery::NotConnected => Answer::Problem("it is offline".to_owned()),
+        _ => Answer::Problem(NO_ANSWER.to_owned()),
+    }
 }

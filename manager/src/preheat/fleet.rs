@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use d7y_manager_core::{Cluster, Labels, Peer, PeerKey};
 use d7y_manager_db::entity::member;
 use d7y_manager_db::{DbError, Kind, PeerRole};
-use d7y_origin::image::Platform;
 use d7y_proto::observe;
 use d7y_types::Role;
 use futures_util::future::join_all;
@@ -34,21 +33,13 @@ pub(super) struct Fleet {
 pub(super) struct View {
     cluster: Cluster,
     schedulers: Vec<member::Model>,
-    /// The connected peers, by name.
-    sessions: HashMap<String, Session>,
+    /// The connected peers by name, each with an index into `schedulers`.
+    sessions: HashMap<String, usize>,
     /// In Unix milliseconds, by name.
     offline_since: HashMap<String, i64>,
     /// The names of the peers of other clusters.
     elsewhere: HashSet<String>,
     wants_blobs: bool,
-}
-
-#[derive(Debug)]
-struct Session {
-    /// An index into the view's schedulers.
-    scheduler: usize,
-    /// The reason why the peer's health check fails, or empty.
-    unhealthy: String,
 }
 
 impl Fleet {
@@ -134,15 +125,11 @@ impl View {
 
     /// The address of the scheduler through which a connected peer gets its orders.
     pub fn scheduler_of(&self, peer: &str) -> Option<&str> {
-        Some(&self.schedulers[self.sessions.get(peer)?.scheduler].address)
+        Some(&self.schedulers[*self.sessions.get(peer)?].address)
     }
 
     pub fn connected(&self) -> impl Iterator<Item = &str> {
         self.sessions.keys().map(String::as_str)
-    }
-
-    pub fn unhealthy(&self, peer: &str) -> Option<&str> {
-        self.sessions.get(peer).map(|session| session.unhealthy.as_str()).filter(|why| !why.is_empty())
     }
 
     /// In Unix milliseconds.
@@ -158,12 +145,12 @@ impl View {
     /// Returns the peer, unless an earlier scheduler has it too.
     fn connect(&mut self, scheduler: usize, peer: observe::Peer) -> Option<(String, Peer)> {
         let vitals = peer.vitals.filter(|_| !self.sessions.contains_key(&peer.name))?;
-        let (labels, platform) = (Some(labels_of(&peer.name, &vitals)), platform_of(&vitals));
+        let labels = Some(labels_of(&peer.name, &vitals));
         self.wants_blobs |= vitals.wants_blobs && !peer.is_seed;
         self.offline_since.remove(&peer.name);
-        self.sessions.insert(peer.name.clone(), Session { scheduler, unhealthy: vitals.unhealthy });
+        self.sessions.insert(peer.name.clone(), scheduler);
         let role = if peer.is_seed { Role::Seed } else { Role::Node };
-        Some((peer.name, Peer { role, is_connected: true, platform, labels, node: None }))
+        Some((peer.name, Peer { role, is_connected: true, platform: vitals.platform, labels, node: None }))
     }
 }
 
@@ -180,15 +167,9 @@ fn no_scheduler(cluster: &str) -> String {
     )
 }
 
-/// A peer of release b4bb11d8 reports none, and gets the manager's.
-fn platform_of(vitals: &observe::Vitals) -> String {
-    vitals.platform.parse().unwrap_or_else(|_| Platform::own()).to_string()
-}
-
 /// The configured labels, and those that the kubelet would set.
 fn labels_of(name: &str, vitals: &observe::Vitals) -> Labels {
-    let platform = platform_of(vitals);
-    let known = ["kubernetes.io/os", "kubernetes.io/arch"].into_iter().zip(platform.split('/'));
+    let known = ["kubernetes.io/os", "kubernetes.io/arch"].into_iter().zip(vitals.platform.split('/'));
     let configured = vitals.labels.iter().filter_map(|label| label.split_once('='));
     let all = known.chain([("kubernetes.io/hostname", name)]).chain(configured).chain([(PEER_LABEL, name)]);
     all.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()

@@ -186,7 +186,7 @@ impl Manager {
             clusters.retain(|cluster| chosen.iter().any(|(of, _)| of == cluster));
         }
         let login = args.image().map(|image| image.registry.to_ascii_lowercase()).zip(login);
-        // A manager of release b4bb11d8 would preheat the content of a removal. It refuses a job without a platform.
+        // A removal covers the platforms of all nodes, whichever one was named.
         if is_removal {
             (args.platform, args.own_platforms) = (String::new(), true);
         }

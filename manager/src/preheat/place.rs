@@ -16,8 +16,6 @@ use tonic::transport::Channel;
 use super::placed::Placed;
 use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
 
-/// Such a peer or scheduler does not know the field of the pin, and skips it.
-const PIN_IGNORED: &str = "this peer or its scheduler is too old for pins; upgrade it, and preheat again";
 pub(super) const NO_ANSWER: &str = "it does not answer; run d7y doctor on its host";
 const MAX_ERROR_CHARS: usize = 1024;
 
@@ -91,19 +89,13 @@ impl Schedulers {
     ) -> Vec<wire::Answer> {
         let request =
             wire::QueryRequest { peers: peers.clone(), query: Some(wire::Query { id: 0, kind: Some(kind) }) };
-        let report = match self.client(scheduler) {
-            Ok(mut client) => client.query_peers(request).await,
-            Err(why) => Err(tonic::Status::unavailable(why)),
-        };
-        let delivery = match report {
-            Ok(report) => return report.into_inner().answers,
-            Err(status) if status.code() == Code::Unimplemented => Delivery::Unsupported,
-            Err(_) => Delivery::TimedOut,
-        };
-        peers
-            .into_iter()
-            .map(|peer| wire::Answer { peer, delivery: delivery.into(), ..Default::default() })
-            .collect()
+        if let Ok(mut client) = self.client(scheduler)
+            && let Ok(report) = client.query_peers(request).await
+        {
+            return report.into_inner().answers;
+        }
+        let silent = |peer| wire::Answer { peer, delivery: Delivery::TimedOut.into(), ..Default::default() };
+        peers.into_iter().map(silent).collect()
     }
 
     /// A scheduler that does not get this forgets the job after a minute.
@@ -126,14 +118,11 @@ impl Order {
             let task = Some(progress.layer as usize)
                 .filter(|task| *task < request.layers.len() + request.files.len())?;
             let before = placed.get(&(self.cluster, progress.peer.clone()), self.first_task + task)?;
-            let lacks_pin =
-                request.pin_until > 0 && progress.state() == wire::PreheatState::Done && !progress.pinned;
-            let error = if lacks_pin && progress.error.is_empty() { PIN_IGNORED } else { &progress.error };
             let row = Placement {
                 state: state(progress.state()),
                 bytes_done: bytes(progress.bytes_done),
                 bytes_total: bytes(progress.bytes_total),
-                error: clipped(error),
+                error: clipped(&progress.error),
                 ..before.clone()
             };
             (row != *before).then_some(Placement { updated_at: now, ..row })
@@ -199,18 +188,17 @@ mod tests {
         };
         let mut placed = Placed::default();
         placed.note([("a", 0), ("a", 1), ("a", 2), ("b", 1)].map(waiting).into());
-        let changed = |pin_until, (peer, layer, state): (&str, u32, wire::PreheatState)| {
+        let changed = |(peer, layer, state): (&str, u32, wire::PreheatState)| {
             let (peers, layers) = (vec!["a".into()], vec![Layer::default()]);
-            let request = wire::PreheatRequest { peers, layers, pin_until, ..Default::default() };
+            let request = wire::PreheatRequest { peers, layers, ..Default::default() };
             let said =
                 wire::LayerProgress { peer: peer.into(), layer, state: state.into(), ..Default::default() };
             let row = Order { cluster: 3, first_task: 1, request }.changed(&placed, vec![said]).pop();
             row.map(|row| (row.layer, row.error))
         };
-        assert_eq!(changed(0, ("a", 0, Done)), Some((1, String::new())));
-        assert_eq!(changed(1, ("a", 0, Done)), Some((1, PIN_IGNORED.into())));
-        assert_eq!(changed(0, ("a", 0, Waiting)), None, "an unchanged row is not written again");
-        assert_eq!(changed(0, ("a", 1, Done)), None, "the task is of another variant");
-        assert_eq!(changed(0, ("b", 0, Done)), None, "the peer is ordered through another scheduler");
+        assert_eq!(changed(("a", 0, Done)), Some((1, String::new())));
+        assert_eq!(changed(("a", 0, Waiting)), None, "an unchanged row is not written again");
+        assert_eq!(changed(("a", 1, Done)), None, "the task is of another variant");
+        assert_eq!(changed(("b", 0, Done)), None, "the peer is ordered through another scheduler");
     }
 }

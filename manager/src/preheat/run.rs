@@ -176,7 +176,7 @@ impl Run {
             if !cluster.is_connected(&peer.1) {
                 let waiting = self.placed.changed_to(peer, PlacementState::Waiting, NOT_CONNECTED);
                 if !waiting.is_empty() {
-                    // A scheduler of release b4bb11d8 would not report the peer's finished layers again.
+                    // If only a census has missed the peer, its scheduler would not report the finished layers again.
                     self.seen.clear();
                 }
                 rows.extend(waiting);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::Path;
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
-use d7y_manager_core::{Pod, Scope};
+use d7y_manager_core::Pod;
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, RegistryLogin, Timestamp};
 use d7y_types::FileRef;
@@ -187,16 +187,6 @@ impl JobRequest {
         };
         let (args, bio) =
             (args.checked().map_err(ApiError::bad)?, bio(self.bio.clone().unwrap_or_default())?);
-        // The `d7y` of release b4bb11d8 sends its default scope, so the share would be that of one seed. It sends no request.
-        if args.min_share.is_some()
-            && args.ips.is_empty()
-            && args.scope() == Some(Scope::SingleSeed)
-            && self.request.is_none()
-        {
-            return Err(ApiError::bad(
-                "a minimum share needs more than a single seed; use the scope all-peers",
-            ));
-        }
         let request = self.request.clone().map(RequestPart::checked).transpose().map_err(ApiError::bad)?;
         Ok(Wish {
             login: asked.login.check()?,

@@ -307,12 +307,9 @@ pub(super) async fn peer(
             .unknown()
             .map_or_else(missing, |why| ApiError::new(StatusCode::FAILED_DEPENDENCY, why)));
     };
-    let report = match peer.vitals.as_ref().is_some_and(|vitals| vitals.version.is_empty()) {
-        true => Err("the peer's version is too old for this request; upgrade it".to_owned()),
-        false => app.survey.inspect(scheduler, name.clone()).await.map_err(|why| {
-            format!("failed to query the peer through the scheduler {}: {why}", scheduler.name)
-        }),
-    };
+    let report = app.survey.inspect(scheduler, name.clone()).await;
+    let report = report
+        .map_err(|why| format!("failed to query the peer through the scheduler {}: {why}", scheduler.name));
     let mut peer = LivePeer::new(id, peer);
     if report.is_err() {
         // The last survey may be older than the peer's death.

@@ -63,7 +63,7 @@ impl Replica {
     }
 }
 
-/// A scheduler of release b4bb11d8 whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
+/// A scheduler whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
 #[derive(Clone, Default)]
 struct Holding {
     is_let_go: Arc<AtomicBool>,
@@ -122,15 +122,17 @@ impl Placement for Holding {
         &self,
         _: Request<wire::QueryRequest>,
     ) -> Result<Response<wire::QueryReport>, Status> {
-        Err(Status::unimplemented("release b4bb11d8"))
+        let delivery = wire::answer::Delivery::Answered.into();
+        let answer = wire::Answer { peer: "node".into(), delivery, ..Default::default() };
+        Ok(Response::new(wire::QueryReport { answers: vec![answer] }))
     }
 }
 
 #[tonic::async_trait]
 impl Observation for Holding {
     async fn survey(&self, _: Request<observe::SurveyRequest>) -> Result<Response<observe::Census>, Status> {
-        let node =
-            observe::Peer { name: "node".into(), vitals: Some(Default::default()), ..Default::default() };
+        let vitals = Some(observe::Vitals { platform: "linux/amd64".into(), ..Default::default() });
+        let node = observe::Peer { name: "node".into(), vitals, ..Default::default() };
         Ok(Response::new(observe::Census { peers: vec![node], ..Default::default() }))
     }
 

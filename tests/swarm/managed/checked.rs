@@ -16,7 +16,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::*;
 use crate::joined::to;
 
-/// A node of another platform, or without one as in release b4bb11d8. It reports every order as done, and returns their layers' digests.
+/// A node of another platform. It reports every order as done, and returns their layers' digests.
 async fn foreign_node(site: &Site, name: &str, platform: &str) -> Arc<Mutex<BTreeSet<Vec<u8>>>> {
     let me = Identity::open(&in_cluster(), name, &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
     let mut client = SchedulerClient::new(to(site.scheduler.address, &me, Component::Scheduler).await);
@@ -115,16 +115,6 @@ async fn each_node_gets_its_platform_and_a_seed_gets_both() {
     let job = site.preheat_with(&name, "", json!({ "selector": "kubernetes.io/arch=s390x" })).await;
     let job = site.assert_ends(job, "SUCCESS").await;
     assert_eq!((job["platforms"].as_array().unwrap().len(), peers_of(&job)), (1, 2), "{job}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_node_counts_by_its_finished_download_and_the_note_says_so() {
-    let (site, _registry, name, _) = Site::with_image().await;
-    foreign_node(&site, "elder", "").await;
-    let job =
-        site.assert_ends(site.preheat_with(&name, "", json!({ "min_share": 100 })).await, "SUCCESS").await;
-    let note = job["note"].as_str().unwrap();
-    assert!(note.starts_with("not checked again") && note.ends_with("elder"), "{note}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,8 +57,6 @@ export function Strip({ cells, label }: { cells: number[]; label: string }) {
 function saved(clusters: CountedCluster[]): [share: string, note: string] {
   const plain = sum(clusters, ({ nodes }) => nodes.traffic.plain_pull_bytes);
   const sent = sum(clusters, ({ seeds, nodes }) => seeds.traffic.origin_bytes + nodes.traffic.origin_bytes);
-  if (clusters.some(({ nodes }) => nodes.uncounted > 0))
-    return [t("Unknown"), t("{0} read from origins; older nodes and schedulers do not count plain pulls", bytes(sent))];
   return [percent(Math.max(0, plain - sent), plain), t("{0} read from origins, {1} with plain pulls", bytes(sent), bytes(plain))];
 }
 

@@ -228,15 +228,6 @@ fn a_node_that_cannot_use_the_content_is_missing() {
 }
 
 #[test]
-fn an_old_peer_counts_and_the_note_says_so() {
-    let mut script = Script::all_peers(1, Some(100), "ab");
-    script.report(0, "ab", &Progress::Done);
-    script.answers.insert('b', Answer::TooOld);
-    let ended = script.at(0).remove(0);
-    assert!(ended.starts_with("0 Success 0+2: not checked again") && ended.ends_with(": b"), "{ended}");
-}
-
-#[test]
 fn nothing_succeeds_while_peers_may_still_connect() {
     let mut script = Script::all_peers(1, None, "a");
     script.report(0, "a", &Progress::Done);

@@ -16,8 +16,6 @@ use crate::preheat::order::{NEWEST_JOBS, Terms, is_removal};
 use crate::preheat::ownership::Intent;
 use crate::preheat::place::{self, NO_ANSWER, Schedulers};
 
-const TOO_OLD: &str = "the peer or its scheduler is too old to remove content; upgrade it";
-
 /// By peer and task.
 type Rows = BTreeMap<PeerKey, BTreeMap<usize, Placement>>;
 
@@ -100,7 +98,7 @@ impl Run {
                 let removal = wire::query::Kind::Removal(wire::Removal { layers, files });
                 for answer in schedulers.query(scheduler, std::mem::take(&mut peers), removal).await {
                     let peer = (cluster, answer.peer.clone());
-                    if matches!(answer.delivery(), Delivery::Answered | Delivery::Unsupported) {
+                    if answer.delivery() == Delivery::Answered {
                         peers.push(answer.peer.clone());
                         self.note_removed(&mut rows, &peer, variant, &answer);
                     } else {
@@ -159,7 +157,6 @@ impl Run {
                 Some(part) if answer.problem.is_empty() => {
                     (PlacementState::Done, part.freed_bytes, &*part.kept_because)
                 }
-                _ if answer.delivery() == Delivery::Unsupported => (PlacementState::Failed, 0, TOO_OLD),
                 _ => (PlacementState::Failed, 0, &*answer.problem),
             };
             let bytes = before.bytes_done.saturating_add(place::bytes(freed));

@@ -154,11 +154,10 @@ impl Manager {
     }
 }
 
-/// Without the peers of release b4bb11d8, which report no platform.
 fn nodes_by_platform(cluster: &Cluster) -> BTreeMap<&str, Vec<&Peer>> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     for (node, _) in cluster.peers.iter().filter(|(peer, _)| !peer.is_seed) {
-        if let Some(vitals) = node.vitals.as_ref().filter(|vitals| !vitals.platform.is_empty()) {
+        if let Some(vitals) = &node.vitals {
             nodes.entry(vitals.platform.as_str()).or_default().push(node);
         }
     }

@@ -21,7 +21,6 @@ const PEERS: u64 = 3;
 pub struct Site {
     pub cluster: Cluster,
     pub nodes: [D7yNode; 2],
-    upgraded: Vec<Member>,
 }
 
 impl Site {
@@ -31,7 +30,7 @@ impl Site {
         let extra = Extra { snapshotter: vec!["--set=trace.window=0s".into()], ..Extra::on_demand() };
         let node = |name| cluster.node(lab, name, Link(None), &extra);
         let nodes = [node("node1")?, node("node2")?];
-        Ok(Self { cluster, nodes, upgraded: Vec::new() })
+        Ok(Self { cluster, nodes })
     }
 
     /// Stops a daemon with SIGTERM, as systemd does.
@@ -49,14 +48,7 @@ impl Site {
         service.restart(lab)?;
         let program = std::fs::read_link(format!("/proc/{}/exe", service.daemon.pid()))?;
         ensure!(program.starts_with(&lab.places.binaries), "{member} still runs {}", program.display());
-        self.upgraded.push(member);
         Ok(())
-    }
-
-    /// Whether the manager is new, while the scheduler or a peer is still old.
-    pub fn has_old_members_under_new_manager(&self) -> bool {
-        let members = [Member::Scheduler, Member::Seed, Member::Node1Peer, Member::Node2Peer];
-        self.upgraded.contains(&Member::Manager) && members.iter().any(|it| !self.upgraded.contains(it))
     }
 
     /// Waits until all peers have a scheduler session and each node's peer holds the FUSE descriptor. Without systemd, only

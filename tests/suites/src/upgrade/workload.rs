@@ -9,7 +9,6 @@ use sha2::{Digest, Sha256};
 use super::site::Site;
 use d7y_rig::client::{Client, Ctr, Started, Wanted};
 use d7y_rig::cluster::D7yNode;
-use d7y_rig::command::{command, output};
 use d7y_rig::daemon::Daemon;
 use d7y_rig::image::{Data, Files};
 use d7y_rig::lab::Lab;
@@ -110,18 +109,11 @@ impl<'a> Workload<'a> {
     /// Preheats one new image with the old CLI and one with the new, and checks that both nodes have them.
     pub fn preheat(&mut self, site: &Site) -> Result<()> {
         let manager = site.cluster.manager.as_ref().context("the cluster has no manager")?;
-        // Peers and schedulers of that release answer no final check.
-        let is_before_checks =
-            output(&mut command(self.old.daemon("d7y")?, ["--version"]))?.contains("b4bb11d");
-        let has_unchecked_peers = is_before_checks && site.has_old_members_under_new_manager();
         for (version, places) in [("old", self.old.clone()), ("new", self.lab.places.clone())] {
             let (data, wanted) = self.push(site, PREHEATED_FILES)?;
             let name = format!("preheat-{}-with-{version}-cli", data.image.tag);
             let preheat = self.lab.start(&name, &mut manager.preheat(&places, &wanted.reference)?)?;
             succeed(&preheat)?;
-            let said = preheat.log_tail();
-            let is_honest = version == "old" || said.contains("not checked again") == has_unchecked_peers;
-            ensure!(is_honest, "{name} is wrong about whether all peers were checked again:\n{said}");
             for node in &site.nodes {
                 let share = node.peer.share_present(&data.image)?;
                 ensure!(share >= 1.0, "{name} succeeded, but {} has {share:.2} of it", node.peer.host.name);
