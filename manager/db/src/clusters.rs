@@ -170,9 +170,7 @@ impl Database {
     /// # Errors
     /// [`DbError::Changed`] when it is not as it was `seen`.
     pub async fn remove_cluster(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
-        unchanged(&row, seen)?;
+        let Some((transaction, row)) = self.lock::<Entity>(id, seen).await? else { return Ok(false) };
         // They would admit hosts to a later cluster of the same name.
         let tokens = join_token::Entity::delete_many().filter(join_token::Column::Cluster.eq(row.name));
         tokens.exec(&transaction).await?;

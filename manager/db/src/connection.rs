@@ -73,8 +73,8 @@ impl Connection {
 
     /// The writer last: it is the one that empties SQLite's journal.
     pub async fn close(self) -> Result<(), DbErr> {
-        in_time(self.readers.close()).await?;
-        in_time(self.writer.close()).await
+        within(PATIENCE, self.readers.close()).await?;
+        within(PATIENCE, self.writer.close()).await
     }
 }
 
@@ -84,16 +84,11 @@ impl Transaction {
         self.record.commits.fetch_add(1, Ordering::Release);
         Ok(())
     }
-
-    async fn end_with<T>(self, done: Result<T, DbErr>) -> Result<T, DbErr> {
-        let done = done?;
-        self.commit().await.map(|()| done)
-    }
 }
 
 impl WriteRecord {
     async fn attempt<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
-        in_time(work).await.inspect_err(|error| {
+        within(PATIENCE, work).await.inspect_err(|error| {
             if complaint(error) == Complaint::Outage(Outage::Full) {
                 *self.found_full.lock() = Some(Instant::now());
             }
@@ -109,8 +104,8 @@ impl ConnectionTrait for Connection {
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
         let transaction = self.begin().await?;
-        let done = transaction.execute_raw(statement).await;
-        transaction.end_with(done).await
+        let done = transaction.execute_raw(statement).await?;
+        transaction.commit().await.map(|()| done)
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
@@ -128,8 +123,8 @@ impl ConnectionTrait for Connection {
             return within(patience, self.readers.query_all_raw(without_nul(statement))).await;
         }
         let transaction = self.begin().await?;
-        let done = transaction.query_all_raw(statement).await;
-        transaction.end_with(done).await
+        let rows = transaction.query_all_raw(statement).await?;
+        transaction.commit().await.map(|()| rows)
     }
 }
 
@@ -154,10 +149,6 @@ impl ConnectionTrait for Transaction {
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
         self.record.attempt(self.inner.query_all_raw(without_nul(statement))).await
     }
-}
-
-async fn in_time<T>(work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
-    within(PATIENCE, work).await
 }
 
 async fn within<T>(patience: Duration, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {

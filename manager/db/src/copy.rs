@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sea_orm::sea_query::{Expr, InsertStatement, Query};
+use sea_orm::sea_query::{Expr, Query};
 use sea_orm::{
     ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, EntityTrait, Iterable, ModelTrait,
     PaginatorTrait, QueryFilter, Statement, TransactionTrait,
@@ -116,7 +116,8 @@ impl RowCopy {
             for row in E::find().filter(range).all(&self.from).await? {
                 insert.values_panic(E::Column::iter().map(|column| Expr::value(row.get(column))));
             }
-            self.rows += self.write(&insert).await?;
+            let insert = without_nul(DbBackend::Postgres.build(&insert));
+            self.rows += self.to.execute_raw(insert).await?.rows_affected();
         }
         self.tables.push(name);
         Ok(())
@@ -147,9 +148,5 @@ impl RowCopy {
 
     async fn read(&self, sql: &str) -> Result<Vec<sea_orm::QueryResult>, DbErr> {
         self.from.query_all_raw(Statement::from_string(DbBackend::Sqlite, sql)).await
-    }
-
-    async fn write(&self, insert: &InsertStatement) -> Result<u64, DbErr> {
-        Ok(self.to.execute_raw(without_nul(DbBackend::Postgres.build(insert))).await?.rows_affected())
     }
 }

@@ -20,17 +20,14 @@ impl Database {
         keep(&self.connection, vault, (registry, ANY_JOB), login, now).await
     }
 
-    /// The login for a registry among those of these jobs and [`ANY_JOB`]. A job's own comes first.
+    /// The login for a registry that a job has brought, or with [`ANY_JOB`] the stored one.
     pub async fn credential(
         &self,
         vault: &Vault,
         registry: &str,
-        owners: &[i64],
+        owner: i64,
     ) -> Result<Option<RegistryLogin>, DbError> {
-        let rows = Entity::find()
-            .filter(Column::Registry.eq(registry))
-            .filter(Column::JobId.is_in(owners.to_vec()))
-            .order_by_desc(Column::JobId);
+        let rows = Entity::find().filter(Column::Registry.eq(registry)).filter(Column::JobId.eq(owner));
         let Some(row) = rows.one(&self.connection).await? else { return Ok(None) };
         Ok(Some(vault.open(registry, &row.sealed)?))
     }

@@ -16,6 +16,8 @@ use crate::vault::{Vault, VaultError};
 
 /// Of pending jobs, and of tokens.
 pub(crate) const MOST_OF_A_USER: u64 = 1000;
+/// Rows in one statement: SQLite allows 32,766 variables.
+pub(crate) const ROWS_AT_ONCE: usize = 1000;
 
 /// Milliseconds since 1970, UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -102,11 +104,6 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens the file, which is made when it is missing, and brings its tables up to date.
-    pub async fn open(path: &Path) -> Result<Self, DbError> {
-        Self::at(&Location::File(path.to_owned())).await
-    }
-
     /// Opens the database and brings its tables up to date; of replicas that do so together, one does the work.
     /// A SQLite database is copied before it is migrated.
     pub async fn at(location: &Location) -> Result<Self, DbError> {
@@ -156,17 +153,19 @@ impl Database {
         Ok(self.connection.begin().await?)
     }
 
-    /// Deletes a row that is still as it was `seen`. False when there was none.
-    pub(crate) async fn remove<E>(&self, id: i64, seen: Option<&E::Model>) -> Result<bool, DbError>
+    /// Begins a transaction for a change to a row that is still as it was `seen`. None when there is no such row.
+    pub(crate) async fn lock<E>(
+        &self,
+        id: i64,
+        seen: Option<&E::Model>,
+    ) -> Result<Option<(Transaction, E::Model)>, DbError>
     where
         E: EntityTrait<Model: PartialEq, PrimaryKey: PrimaryKeyTrait<ValueType = i64>>,
     {
         let transaction = self.begin().await?;
-        let Some(row) = E::find_by_id(id).one(&transaction).await? else { return Ok(false) };
+        let Some(row) = E::find_by_id(id).one(&transaction).await? else { return Ok(None) };
         unchanged(&row, seen)?;
-        E::delete_by_id(id).exec(&transaction).await?;
-        transaction.commit().await?;
-        Ok(true)
+        Ok(Some((transaction, row)))
     }
 
     /// Waits for what is under way and closes the connections.

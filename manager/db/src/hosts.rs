@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use sea_orm::ActiveValue::{NotSet, Set};
+use sea_orm::sea_query::Expr;
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbErr, EntityTrait, IntoActiveModel,
     QueryFilter, QueryOrder, QuerySelect,
@@ -133,14 +134,9 @@ impl Database {
 
     /// Revokes exactly this host, and not a later one with its name. Returns false if it was revoked already.
     pub async fn revoke_host_by_id(&self, id: i64, now: Timestamp) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let found = host::Entity::find_by_id(id).filter(host::Column::RevokedAt.is_null());
-        let Some(found) = found.one(&transaction).await? else { return Ok(false) };
-        host::ActiveModel { revoked_at: Set(Some(now.0)), ..found.into_active_model() }
-            .update(&transaction)
-            .await?;
-        transaction.commit().await?;
-        Ok(true)
+        let update = host::Entity::update_many().col_expr(host::Column::RevokedAt, Expr::value(now.0));
+        let update = update.filter(host::Column::Id.eq(id)).filter(host::Column::RevokedAt.is_null());
+        Ok(update.exec(&self.connection).await?.rows_affected > 0)
     }
 
     /// Notes that the host with this key is given a certificate until then, however long ago its last one has ended.

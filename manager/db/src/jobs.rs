@@ -11,7 +11,7 @@ use sea_orm::{
 use serde::{Deserialize, Serialize};
 
 use crate::credentials;
-use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken};
+use crate::database::{Database, DbError, MOST_OF_A_USER, ROWS_AT_ONCE, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{credential, layer, placement};
 use crate::selection::{Order, Selection};
@@ -23,8 +23,6 @@ const PRUNED_AT_ONCE: u64 = 500;
 const MOST_PLACEMENTS: u64 = 5_000_000;
 /// Jobs removed in one step when there are more.
 const LARGE_AT_ONCE: u64 = 10;
-/// Rows in one INSERT: SQLite allows 32,766 variables.
-const ROWS_PER_INSERT: usize = 1000;
 
 /// A job to be done.
 #[derive(Debug, Clone)]
@@ -318,7 +316,7 @@ impl Database {
             .to_owned();
         let rows: Vec<_> = changed.into_iter().map(|row| row.into_active_model().reset_all()).collect();
         let transaction = self.begin().await?;
-        for rows in rows.chunks(ROWS_PER_INSERT) {
+        for rows in rows.chunks(ROWS_AT_ONCE) {
             let insert = placement::Entity::insert_many(rows.iter().cloned()).on_conflict(same.clone());
             insert.exec_without_returning(&transaction).await?;
         }
@@ -365,7 +363,7 @@ async fn put_layers(
     now: Timestamp,
 ) -> Result<(), DbError> {
     layer::Entity::delete_many().filter(layer::Column::JobId.eq(job)).exec(on).await?;
-    for rows in rows.chunks(ROWS_PER_INSERT) {
+    for rows in rows.chunks(ROWS_AT_ONCE) {
         layer::Entity::insert_many(rows.iter().cloned()).exec_without_returning(on).await?;
     }
     let update = Entity::update_many()

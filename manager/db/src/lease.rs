@@ -10,34 +10,20 @@ use crate::database::{Database, DbError, Timestamp};
 use crate::entity::job::{Column, Entity, Model, State};
 use crate::replicas;
 
-/// One who carries on jobs, and for how long without a word.
-#[derive(Debug, Clone)]
-pub struct Lease {
-    holder: String,
-    duration: Duration,
-}
-
-impl Lease {
-    pub fn new(holder: impl Into<String>, duration: Duration) -> Self {
-        Self { holder: holder.into(), duration }
-    }
-}
-
 impl Database {
     /// Takes or renews the lease on pending jobs that are ours or nobody's. They are the holder's to carry on. Where there are
     /// more than `most`, users take turns with their oldest ones.
-    pub async fn claim(&self, lease: &Lease, most: u64) -> Result<Vec<Model>, DbError> {
+    pub async fn claim(&self, holder: &str, lease: Duration, most: u64) -> Result<Vec<Model>, DbError> {
         let transaction = self.begin().await?;
         let now = Timestamp(replicas::row(&transaction).await?.clock);
-        let is_ours =
-            Condition::any().add(Column::LeaseHolder.eq(&lease.holder)).add(Column::LeaseUntil.lte(now.0));
+        let is_ours = Condition::any().add(Column::LeaseHolder.eq(holder)).add(Column::LeaseUntil.lte(now.0));
         let free =
             Entity::find().filter(Column::State.eq(State::Pending)).filter(is_ours).order_by_asc(Column::Id);
         let free = free.select_only().columns([Column::Id, Column::UserId]).into_tuple();
         let chosen = in_turns(free.all(&transaction).await?, most);
         let held = Entity::update_many()
-            .col_expr(Column::LeaseHolder, Expr::value(&lease.holder))
-            .col_expr(Column::LeaseUntil, Expr::value(now.plus(lease.duration).0));
+            .col_expr(Column::LeaseHolder, Expr::value(holder))
+            .col_expr(Column::LeaseUntil, Expr::value(now.plus(lease).0));
         held.filter(Column::Id.is_in(chosen.clone())).exec(&transaction).await?;
         transaction.commit().await?;
         Ok(Entity::find()

@@ -49,7 +49,6 @@ pub use entity::{job::State as JobState, member::Kind, placement::State as Place
 pub use entity::{peer::Role as PeerRole, user::Role as UserRole};
 pub use hosts::{NewHost, Unadmitted};
 pub use jobs::{Ending, NewJob, Placement};
-pub use lease::Lease;
 pub use location::{Location, LocationError};
 pub use members::{NewMember, SeenPeer};
 pub use outage::Outage;
@@ -57,5 +56,5 @@ pub use providers::{Mapped, Vouched};
 pub use schedules::{MAX_SCHEDULES, MAX_SCHEDULES_OF_A_USER};
 pub use sea_orm::ActiveEnum as Stored;
 pub use selection::{Order, Selection};
-pub use users::{NewAccount, NewToken, UserChange};
+pub use users::{NewAccount, UserChange};
 pub use vault::{Login as ExposedLogin, RegistryLogin, Vault, VaultError};

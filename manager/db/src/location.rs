@@ -102,13 +102,6 @@ impl Location {
 }
 
 impl Duty {
-    fn connections(self) -> u32 {
-        match self {
-            Self::Reading => 4,
-            Self::Writing | Self::Migrating | Self::Checking => 1,
-        }
-    }
-
     /// The server takes the lock from a replica that has said nothing for 10 s.
     fn postgres_session(self) -> &'static str {
         match self {
@@ -153,7 +146,8 @@ fn options<O: ConnectOptions>(url: &Url, known: &'static [&str]) -> Result<Box<O
 /// an hour. And when SQLite has ended a transaction by itself, on a full disk, the driver goes on as if within it: later ones
 /// would be savepoints, and their commits none.
 fn pool<D: sqlx::Database>(duty: Duty) -> PoolOptions<D> {
-    let pool = PoolOptions::<D>::new().max_connections(duty.connections()).acquire_timeout(PATIENCE);
+    let connections = if duty == Duty::Reading { 4 } else { 1 };
+    let pool = PoolOptions::<D>::new().max_connections(connections).acquire_timeout(PATIENCE);
     pool.max_lifetime(None).after_release(|connection, _| {
         Box::pin(async move {
             tokio::time::timeout(PATIENCE, connection.ping())

@@ -9,14 +9,11 @@ use sea_orm::{
 };
 
 use crate::connection::Transaction;
-use crate::database::{Database, DbError, Timestamp};
+use crate::database::{Database, DbError, ROWS_AT_ONCE, Timestamp};
 use crate::entity::member::{ActiveModel, Column, Entity, Kind, Model};
 use crate::entity::peer;
 use crate::offline;
 use crate::selection::Selection;
-
-/// Rows in one INSERT: SQLite allows 32,766 variables.
-const ROWS_PER_INSERT: usize = 1000;
 
 /// A member as it announces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,7 +142,7 @@ async fn write_difference(
     let mut gone: HashSet<_> = before.iter().collect();
     let fresh: Vec<_> = seen.iter().filter(|peer| !gone.remove(peer)).collect();
     let gone: Vec<_> = gone.into_iter().map(|peer| peer.name.as_str()).collect();
-    for gone in gone.chunks(ROWS_PER_INSERT) {
+    for gone in gone.chunks(ROWS_AT_ONCE) {
         offline::note_departure(&transaction, scheduler, gone, now).await?;
     }
     let row = |peer: &&SeenPeer| peer::ActiveModel {
@@ -157,7 +154,7 @@ async fn write_difference(
         created_at: Set(now.0),
         ..Default::default()
     };
-    for fresh in fresh.chunks(ROWS_PER_INSERT) {
+    for fresh in fresh.chunks(ROWS_AT_ONCE) {
         peer::Entity::insert_many(fresh.iter().map(row)).exec_without_returning(&transaction).await?;
     }
     Ok(transaction.commit().await?)

@@ -7,18 +7,15 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
+use sea_orm::ActiveValue::{NotSet, Set};
 use sea_orm::sea_query::{Expr, SelectStatement};
-use sea_orm::{
-    ActiveValue::Set, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QuerySelect, QueryTrait,
-};
+use sea_orm::{ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QuerySelect, QueryTrait};
 
-use crate::database::{Database, DbError, Timestamp};
+use crate::database::{Database, DbError, ROWS_AT_ONCE, Timestamp};
 use crate::entity::{host, member, peer};
 
 /// No real member has a space in its name.
 const HOLDER: &str = "offline peers";
-/// Rows in one statement: SQLite allows 32,766 variables.
-const ROWS_AT_ONCE: usize = 1000;
 
 /// The rows that belong to no live scheduler.
 #[derive(Default)]
@@ -72,15 +69,8 @@ impl Database {
                 continue;
             }
             // A copy, because a scheduler that only missed heartbeats goes on to report changes to its rows.
-            let copy = peer::ActiveModel {
-                cluster_id: Set(row.cluster_id),
-                scheduler_id: Set(holder(&transaction, row.cluster_id, now).await?),
-                name: Set(row.name),
-                role: Set(row.role),
-                address: Set(row.address),
-                created_at: Set(now.0),
-                ..Default::default()
-            };
+            let scheduler_id = Set(holder(&transaction, row.cluster_id, now).await?);
+            let copy = peer::ActiveModel { id: NotSet, scheduler_id, created_at: Set(now.0), ..row.into() };
             peer::Entity::insert(copy).exec_without_returning(&transaction).await?;
         }
         Ok(transaction.commit().await?)

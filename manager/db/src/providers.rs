@@ -100,9 +100,7 @@ impl Database {
 
     /// With its users, and their tokens and sessions. False when there was none.
     pub async fn remove_provider(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
-        unchanged(&row, seen)?;
+        let Some((transaction, row)) = self.lock::<Entity>(id, seen).await? else { return Ok(false) };
         user::Entity::delete_many().filter(user::Column::Provider.eq(row.name)).exec(&transaction).await?;
         Entity::delete_by_id(id).exec(&transaction).await?;
         transaction.commit().await?;
@@ -193,7 +191,7 @@ async fn remap(
 }
 
 async fn shut_out(on: &impl ConnectionTrait, user: user::Model) -> Result<(), DbError> {
-    sessions::end(on, user.id, None).await?;
+    sessions::end(on, user.id).await?;
     user::ActiveModel { vouched_at: Set(None), ..user.into_active_model() }.update(on).await?;
     Ok(())
 }

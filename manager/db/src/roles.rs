@@ -3,7 +3,7 @@ use sea_orm::{
     ActiveModelTrait, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder,
 };
 
-use crate::database::{Database, DbError, taken, unchanged};
+use crate::database::{Database, DbError, taken};
 use crate::entity::role::{ActiveModel, Column, Entity, Model};
 use crate::entity::{provider, user};
 
@@ -37,9 +37,7 @@ impl Database {
         bio: Option<String>,
         permissions: Option<String>,
     ) -> Result<Option<Model>, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
-        unchanged(&row, seen)?;
+        let Some((transaction, row)) = self.lock::<Entity>(id, seen).await? else { return Ok(None) };
         let (bio, permissions) = (bio.unwrap_or(row.bio), permissions.unwrap_or(row.permissions));
         let row = ActiveModel { id: Set(id), name: NotSet, bio: Set(bio), permissions: Set(permissions) };
         let row = row.update(&transaction).await?;
@@ -52,9 +50,7 @@ impl Database {
     /// # Errors
     /// [`DbError::RoleInUse`] while a user has it or a provider gives it.
     pub async fn remove_role(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
-        unchanged(&row, seen)?;
+        let Some((transaction, row)) = self.lock::<Entity>(id, seen).await? else { return Ok(false) };
         let holders = user::Entity::find().filter(user::Column::Role.eq(row.name.as_str()));
         if let Some(user) = holders.one(&transaction).await? {
             return Err(DbError::RoleInUse(format!("the user {}", user.name)));

@@ -6,7 +6,7 @@ use sea_orm::{
     QueryFilter, QueryOrder, QuerySelect,
 };
 
-use crate::database::{Database, DbError, Timestamp, unchanged};
+use crate::database::{Database, DbError, Timestamp};
 use crate::entity::job;
 use crate::entity::schedule::{ActiveModel, Column, Entity, Model};
 
@@ -84,9 +84,7 @@ impl Database {
         seen: Option<&Model>,
         change: impl FnOnce(Model) -> Model,
     ) -> Result<Option<Model>, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
-        unchanged(&row, seen)?;
+        let Some((transaction, row)) = self.lock::<Entity>(id, seen).await? else { return Ok(None) };
         let row = change(row).into_active_model().reset_all().update(&transaction).await?;
         transaction.commit().await?;
         Ok(Some(row))
@@ -97,6 +95,9 @@ impl Database {
     /// # Errors
     /// [`DbError::Changed`] when it is not as it was `seen`.
     pub async fn remove_schedule(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        self.remove::<Entity>(id, seen).await
+        let Some((transaction, _)) = self.lock::<Entity>(id, seen).await? else { return Ok(false) };
+        Entity::delete_by_id(id).exec(&transaction).await?;
+        transaction.commit().await?;
+        Ok(true)
     }
 }

@@ -1,8 +1,6 @@
 use std::ops::Range;
 
-use sea_orm::{
-    ActiveValue::Set, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QueryOrder, QueryTrait,
-};
+use sea_orm::{ActiveValue::Set, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QueryOrder};
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::session::{ActiveModel, Column, Entity, Model};
@@ -63,16 +61,13 @@ impl Database {
         Ok(Entity::find_by_id(id).one(&self.connection).await?)
     }
 
-    /// Whether the user had it.
-    pub async fn end_session(&self, user: i64, id: i64) -> Result<bool, DbError> {
-        Ok(end(&self.connection, user, Some(id)).await? > 0)
+    pub async fn end_session(&self, id: i64) -> Result<(), DbError> {
+        Entity::delete_by_id(id).exec(&self.connection).await?;
+        Ok(())
     }
 }
 
-/// One of a user's sessions, or all.
-pub(crate) async fn end(on: &impl ConnectionTrait, user: i64, only: Option<i64>) -> Result<u64, DbErr> {
-    let rows = Entity::delete_many()
-        .filter(Column::UserId.eq(user))
-        .apply_if(only, |rows, id| rows.filter(Column::Id.eq(id)));
-    Ok(rows.exec(on).await?.rows_affected)
+/// Ends all sessions of a user.
+pub(crate) async fn end(on: &impl ConnectionTrait, user: i64) -> Result<(), DbErr> {
+    Entity::delete_many().filter(Column::UserId.eq(user)).exec(on).await.map(drop)
 }

@@ -1,12 +1,13 @@
 use std::collections::{BTreeSet, HashMap};
 
+use sea_orm::ActiveValue::{NotSet, Set};
 use sea_orm::sea_query::{Expr, Func};
 use sea_orm::{
-    ActiveModelTrait, ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel,
-    PaginatorTrait, QueryFilter, QueryOrder, QueryTrait, TryIntoModel,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel, PaginatorTrait,
+    QueryFilter, QueryOrder, QueryTrait, TryIntoModel,
 };
 
-use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken, unchanged};
+use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken};
 use crate::entity::{token, user};
 use crate::selection::Selection;
 use crate::{roles, sessions};
@@ -26,20 +27,6 @@ pub struct UserChange {
     pub role: Option<user::Role>,
     pub clusters: Option<Option<Vec<i64>>>,
     pub disabled: Option<bool>,
-}
-
-/// A token to keep; its text is known to nobody but the caller.
-#[derive(Debug, Clone)]
-pub struct NewToken {
-    pub user_id: i64,
-    pub name: String,
-    /// SHA-256 in hex.
-    pub hash: String,
-    pub prefix: String,
-    pub scopes: Vec<String>,
-    pub expires_at: Option<Timestamp>,
-    /// The token that it is made with, if it is.
-    pub made_with: Option<i64>,
 }
 
 impl Database {
@@ -98,9 +85,7 @@ impl Database {
         seen: Option<&user::Model>,
         change: UserChange,
     ) -> Result<Option<user::Model>, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = user::Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
-        unchanged(&row, seen)?;
+        let Some((transaction, row)) = self.lock::<user::Entity>(id, seen).await? else { return Ok(None) };
         let mut row = row.into_active_model();
         if let Some(role) = change.role {
             roles::named(&transaction, &role.to_string()).await?;
@@ -111,7 +96,7 @@ impl Database {
         let row = if row.is_changed() { row.update(&transaction).await? } else { row.try_into_model()? };
         a_root_is_left(&transaction).await?;
         if row.disabled {
-            sessions::end(&transaction, id, None).await?;
+            sessions::end(&transaction, id).await?;
         }
         transaction.commit().await?;
         Ok(Some(row))
@@ -122,9 +107,7 @@ impl Database {
     /// # Errors
     /// As [`Self::change_user`].
     pub async fn remove_user(&self, id: i64, seen: Option<&user::Model>) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = user::Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
-        unchanged(&row, seen)?;
+        let Some((transaction, _)) = self.lock::<user::Entity>(id, seen).await? else { return Ok(false) };
         user::Entity::delete_by_id(id).exec(&transaction).await?;
         a_root_is_left(&transaction).await?;
         transaction.commit().await?;
@@ -136,10 +119,9 @@ impl Database {
     /// # Errors
     /// [`DbError::Changed`] when the user is not as it was `seen`.
     pub async fn set_password(&self, seen: &user::Model, password_hash: &str) -> Result<(), DbError> {
-        let transaction = self.begin().await?;
-        let row = user::Entity::find_by_id(seen.id).one(&transaction).await?.ok_or(DbError::Changed)?;
-        unchanged(&row, Some(seen))?;
-        sessions::end(&transaction, seen.id, None).await?;
+        let (transaction, row) =
+            self.lock::<user::Entity>(seen.id, Some(seen)).await?.ok_or(DbError::Changed)?;
+        sessions::end(&transaction, seen.id).await?;
         let row =
             user::ActiveModel { password_hash: Set(password_hash.to_owned()), ..row.into_active_model() };
         row.update(&transaction).await?;
@@ -154,7 +136,7 @@ impl Database {
         let mut row = NewAccount { name, password_hash, role: user::Role::Root, clusters: None }.row(now);
         if let Some(known) = known {
             (row.id, row.created_at) = (Set(known.id), Set(known.created_at));
-            sessions::end(&transaction, known.id, None).await?;
+            sessions::end(&transaction, known.id).await?;
         }
         row.save(&transaction).await?;
         Ok(transaction.commit().await?)
@@ -172,7 +154,7 @@ impl Database {
 
     /// # Errors
     /// [`DbError::Revoked`] when the token that it is made with has gone meanwhile.
-    pub async fn add_token(&self, new: NewToken, now: Timestamp) -> Result<token::Model, DbError> {
+    pub async fn add_token(&self, new: token::Model) -> Result<token::Model, DbError> {
         let transaction = self.begin().await?;
         if let Some(with) = new.made_with
             && token::Entity::find_by_id(with).one(&transaction).await?.is_none()
@@ -181,23 +163,14 @@ impl Database {
         }
         let is_theirs = || token::Column::UserId.eq(new.user_id);
         if token::Entity::find().filter(is_theirs()).count(&transaction).await? >= MOST_OF_A_USER {
-            let expired =
-                token::Entity::delete_many().filter(is_theirs()).filter(token::Column::ExpiresAt.lte(now.0));
+            let expired = token::Entity::delete_many()
+                .filter(is_theirs())
+                .filter(token::Column::ExpiresAt.lte(new.created_at));
             if expired.exec(&transaction).await?.rows_affected == 0 {
                 return Err(DbError::TooMany("tokens"));
             }
         }
-        let row = token::ActiveModel {
-            user_id: Set(new.user_id),
-            name: Set(new.name),
-            hash: Set(new.hash),
-            prefix: Set(Some(new.prefix)),
-            scopes: Set(serde_json::to_string(&new.scopes).expect("a list of words is plain data")),
-            expires_at: Set(new.expires_at.map(|at| at.0)),
-            created_at: Set(now.0),
-            made_with: Set(new.made_with),
-            ..Default::default()
-        };
+        let row = token::ActiveModel { id: NotSet, ..new.into_active_model() };
         let made = token::Entity::insert(row).exec_with_returning(&transaction).await.map_err(taken)?;
         transaction.commit().await?;
         Ok(made)
@@ -212,8 +185,7 @@ impl Database {
         let found = token::Entity::find().filter(token::Column::Hash.eq(hash)).one(&self.connection).await?;
         let valid = found.filter(|row| row.expires_at.is_none_or(|at| now.0 < at));
         let Some(token) = valid else { return Ok(None) };
-        let user = user::Entity::find_by_id(token.user_id).one(&self.connection).await?;
-        Ok(user.map(|user| (token, user)))
+        Ok(self.user(token.user_id).await?.map(|user| (token, user)))
     }
 
     pub async fn token_by_id(&self, id: i64) -> Result<Option<token::Model>, DbError> {
@@ -241,14 +213,10 @@ impl Database {
         self.select(rows, &fields, selection).await
     }
 
-    /// With those that were made with it. Whether there was one, of this user where one is named.
-    pub async fn remove_token(&self, id: i64, of: Option<i64>) -> Result<bool, DbError> {
+    /// With those that were made with it. Whether there was one.
+    pub async fn remove_token(&self, id: i64) -> Result<bool, DbError> {
         let transaction = self.begin().await?;
-        let mut remove = token::Entity::delete_many().filter(token::Column::Id.eq(id));
-        if let Some(user) = of {
-            remove = remove.filter(token::Column::UserId.eq(user));
-        }
-        if remove.exec(&transaction).await?.rows_affected == 0 {
+        if token::Entity::delete_by_id(id).exec(&transaction).await?.rows_affected == 0 {
             return Ok(false);
         }
         let made: Vec<_> = made_with(&transaction, id).await?.into_iter().map(|token| token.id).collect();

@@ -33,7 +33,8 @@ pub enum VaultError {
     Random,
 }
 
-/// Seals and opens secrets.
+/// Seals and opens secrets. The `Debug` of ring's key shows only its algorithm.
+#[derive(Debug)]
 pub struct Vault {
     key: LessSafeKey,
     random: SystemRandom,
@@ -97,20 +98,12 @@ impl Vault {
         let plain = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), bound, &mut text);
         Ok(plain.map_err(|_| VaultError::Open)?.to_vec())
     }
-}
 
-impl Vault {
     /// The mark of its key, from which the key cannot be told: the tag of an empty text.
     pub(crate) fn fingerprint(&self) -> Result<String, VaultError> {
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
         let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(b"fingerprint"), &mut []);
         tag.map(hex::encode).map_err(|_| VaultError::Key)
-    }
-}
-
-impl fmt::Debug for Vault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Vault")
     }
 }
 

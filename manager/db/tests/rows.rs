@@ -12,9 +12,10 @@ mod replicas;
 use std::time::Duration;
 
 use d7y_manager_db::entity::join_token;
+use d7y_manager_db::entity::token;
 use d7y_manager_db::{
-    ANY_JOB, Database, DbError, JobState, Kind, Lease, Location, NewHost, NewJob, NewMember, NewToken,
-    PeerRole, Placement, PlacementState, RegistryLogin, SeenPeer, Timestamp, UserChange, UserRole, Vault,
+    ANY_JOB, Database, DbError, JobState, Kind, Location, NewHost, NewJob, NewMember, PeerRole, Placement,
+    PlacementState, RegistryLogin, SeenPeer, Timestamp, UserChange, UserRole, Vault,
 };
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
@@ -67,9 +68,9 @@ fn new_job() -> NewJob {
     }
 }
 
-fn new_token(user_id: i64, hash: &str) -> NewToken {
-    let (name, scopes, prefix) = ("cli".into(), vec!["jobs".into()], hash.into());
-    NewToken { user_id, name, hash: hash.into(), prefix, scopes, expires_at: None, made_with: None }
+fn new_token(user_id: i64, hash: &str) -> token::Model {
+    let (name, scopes, prefix) = ("cli".into(), r#"["jobs"]"#.into(), Some(hash.into()));
+    token::Model { user_id, name, hash: hash.into(), prefix, scopes, created_at: T.0, ..Default::default() }
 }
 
 fn new_placement(job_id: i64, layer: i32, state: PlacementState, bytes_done: i64) -> Placement {
@@ -87,10 +88,6 @@ fn new_placement(job_id: i64, layer: i32, state: PlacementState, bytes_done: i64
     }
 }
 
-fn lease(holder: &str) -> Lease {
-    Lease::new(holder, Duration::from_secs(10))
-}
-
 #[tokio::test]
 async fn the_default_cluster_is_made_once_and_names_are_unique() {
     let fixture = Fixture::new().await;
@@ -105,13 +102,13 @@ async fn the_default_cluster_is_made_once_and_names_are_unique() {
 async fn a_newer_database_is_refused_and_left_as_it_is() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("manager.db");
-    Database::open(&path).await.unwrap().close().await.unwrap();
+    Database::at(&Location::File(path.clone())).await.unwrap().close().await.unwrap();
     let raw = sea_orm::Database::connect(format!("sqlite:{}", path.display())).await.unwrap();
     let later = "INSERT INTO seaql_migrations VALUES ('0900_later', 0), ('0901_last', 0)";
     sea_orm::ConnectionTrait::execute_unprepared(&raw, later).await.unwrap();
     raw.close().await.unwrap();
     let before = std::fs::read(&path).unwrap();
-    match Database::open(&path).await {
+    match Database::at(&Location::File(path.clone())).await {
         Err(error @ DbError::Newer { .. }) => {
             let said = error.to_string();
             assert!(said.contains("0901_last") && said.contains("manager.db"), "{said}");
@@ -229,15 +226,14 @@ async fn tokens_expire_and_can_be_taken_back() {
     let root = db.add_user("root", "$argon2id$x", UserRole::Root, T).await.unwrap();
     assert!(db.has_users().await.unwrap());
     assert!(!format!("{root:?}").contains("argon2"));
-    let token = |hash: &str, expires_at| NewToken { expires_at, ..new_token(root.id, hash) };
-    let kept = db.add_token(token("aa", None), T).await.unwrap();
-    db.add_token(token("bb", Some(T)), T).await.unwrap();
+    let token = |hash: &str, expires_at| token::Model { expires_at, ..new_token(root.id, hash) };
+    let kept = db.add_token(token("aa", None)).await.unwrap();
+    db.add_token(token("bb", Some(T.0))).await.unwrap();
     let found = db.token("aa", T).await.unwrap().unwrap();
     assert_eq!((found.0.scopes.as_str(), found.1.name.as_str()), (r#"["jobs"]"#, "root"));
     assert!(db.token("bb", T).await.unwrap().is_none(), "expired");
-    assert!(!db.remove_token(kept.id, Some(root.id + 1)).await.unwrap(), "somebody else's");
-    assert!(db.remove_token(kept.id, None).await.unwrap());
-    assert!(!db.remove_token(kept.id, None).await.unwrap());
+    assert!(db.remove_token(kept.id).await.unwrap());
+    assert!(!db.remove_token(kept.id).await.unwrap());
     assert!(db.token("aa", T).await.unwrap().is_none());
 }
 
@@ -297,24 +293,28 @@ async fn a_lease_is_held_by_one_and_taken_over_when_it_runs_out() {
     let job = fixture.job(None).await;
     let db = &fixture.db;
     let other = fixture.again().await;
-    let ids = async |db: &Database, lease: &Lease, seconds| {
+    let ids = async |db: &Database, holder: &str, seconds| {
         db.wind_clock(T.plus(Duration::from_secs(seconds)), None).await.unwrap();
-        db.claim(lease, 10).await.unwrap().into_iter().map(|row| row.id).collect::<Vec<_>>()
+        db.claim(holder, Duration::from_secs(10), 10)
+            .await
+            .unwrap()
+            .into_iter()
+            .map(|row| row.id)
+            .collect::<Vec<_>>()
     };
-    let (one, two) = (lease("one"), lease("two"));
-    assert_eq!(ids(db, &one, 0).await, [job]);
-    assert!(ids(&other, &two, 0).await.is_empty());
-    assert_eq!(ids(db, &one, 9).await, [job], "renewed");
-    assert!(ids(&other, &two, 18).await.is_empty());
-    assert_eq!(ids(&other, &two, 19).await, [job], "taken over");
-    assert!(ids(db, &one, 20).await.is_empty());
-    assert!(ids(db, &one, 28).await.is_empty());
+    assert_eq!(ids(db, "one", 0).await, [job]);
+    assert!(ids(&other, "two", 0).await.is_empty());
+    assert_eq!(ids(db, "one", 9).await, [job], "renewed");
+    assert!(ids(&other, "two", 18).await.is_empty());
+    assert_eq!(ids(&other, "two", 19).await, [job], "taken over");
+    assert!(ids(db, "one", 20).await.is_empty());
+    assert!(ids(db, "one", 28).await.is_empty());
     other.free_leases().await.unwrap();
-    assert_eq!(ids(db, &one, 28).await, [job], "freed by whoever has the database to itself");
-    assert_eq!(ids(&other, &two, 30).await, [0; 0]);
-    assert_eq!(ids(&other, &two, 40).await, [job], "taken over again");
+    assert_eq!(ids(db, "one", 28).await, [job], "freed by whoever has the database to itself");
+    assert_eq!(ids(&other, "two", 30).await, [0; 0]);
+    assert_eq!(ids(&other, "two", 40).await, [job], "taken over again");
     other.end_job(job, JobState::Success, "", (T, T)).await.unwrap();
-    assert!(ids(&other, &two, 99).await.is_empty(), "it has ended");
+    assert!(ids(&other, "two", 99).await.is_empty(), "it has ended");
     assert_eq!(db.count_jobs().await.unwrap()["success"], 1);
 }
 
@@ -354,9 +354,9 @@ async fn credentials_lie_sealed_and_go_with_their_job() {
     let job = fixture.job(Some((registry.into(), own.clone()))).await;
     db.keep_credential(vault, registry, &all, T).await.unwrap();
     db.keep_credential(vault, registry, &all, T).await.unwrap();
-    assert_eq!(db.credential(vault, registry, &[job, ANY_JOB]).await.unwrap(), Some(own));
-    assert_eq!(db.credential(vault, registry, &[job + 1, ANY_JOB]).await.unwrap(), Some(all.clone()));
-    assert_eq!(db.credential(vault, "other.example", &[job, ANY_JOB]).await.unwrap(), None);
+    assert_eq!(db.credential(vault, registry, job).await.unwrap(), Some(own));
+    assert_eq!(db.credential(vault, registry, job + 1).await.unwrap(), None);
+    assert_eq!(db.credential(vault, "other.example", ANY_JOB).await.unwrap(), None);
     assert_eq!(db.credentials().await.unwrap().len(), 1, "a job's own is not listed, a newer replaces");
     for file in ["manager.db", "manager.db-wal"] {
         let bytes = std::fs::read(directory.path().join(file)).unwrap_or_default();
@@ -365,11 +365,8 @@ async fn credentials_lie_sealed_and_go_with_their_job() {
         }
     }
     db.end_job(job, JobState::Failure, "no such image", (T, T)).await.unwrap();
-    assert_eq!(
-        db.credential(vault, registry, &[job, ANY_JOB]).await.unwrap(),
-        Some(all),
-        "the job's own is gone"
-    );
+    assert_eq!(db.credential(vault, registry, job).await.unwrap(), None, "the job's own is gone");
+    assert_eq!(db.credential(vault, registry, ANY_JOB).await.unwrap(), Some(all));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use d7y_chassis::{OnEnd, Tasks};
 use d7y_manager_core::Failure;
 use d7y_manager_db::entity::job;
-use d7y_manager_db::{DbError, JobState, Kind, Lease, Timestamp};
+use d7y_manager_db::{DbError, JobState, Kind, Timestamp};
 use parking_lot::Mutex;
 
 use super::driver::{Driver, Site};
@@ -81,9 +81,9 @@ impl CarryOn {
     }
 
     async fn keep_claiming(self: &Arc<Self>) {
-        let lease = Lease::new(hex::encode(rand::random::<[u8; 8]>()), LEASE);
+        let holder = hex::encode(rand::random::<[u8; 8]>());
         loop {
-            match self.manager.db.claim(&lease, MAX_JOBS).await {
+            match self.manager.db.claim(&holder, LEASE, MAX_JOBS).await {
                 Ok(jobs) => self.drive_all(jobs),
                 // Another replica may take them over; the pulse tells of the outage.
                 Err(DbError::Unavailable(..)) => self.held.lock().clear(),

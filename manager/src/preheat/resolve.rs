@@ -114,7 +114,7 @@ impl Manager {
         owners.dedup();
         let mut logins = Vec::new();
         for owner in owners {
-            match self.db.credential(&self.vault, &registry, &[owner]).await {
+            match self.db.credential(&self.vault, &registry, owner).await {
                 Ok(login) => logins.extend(login.as_ref().map(origin_login)),
                 Err(DbError::Vault(_)) if !logins.is_empty() => {}
                 Err(error) => return Err(ResolveError::Credential(error)),

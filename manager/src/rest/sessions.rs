@@ -139,7 +139,7 @@ pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> C
     if session.user_id != caller.user_id {
         roles::may_manage(&app, &caller, &users::find(&app, session.user_id).await?).await?;
     }
-    app.db.end_session(session.user_id, id).await?;
+    app.db.end_session(id).await?;
     Ok((audit::changed(view(&session), ()), StatusCode::OK))
 }
 

@@ -31,7 +31,7 @@ use axum::body::{Body, to_bytes};
 use d7y_chassis::metrics::Health;
 use d7y_chassis::{Secret, Spans};
 use d7y_identity::Identity;
-use d7y_manager_db::{Database, NewAccount, NewToken, Timestamp, UserRole, Vault};
+use d7y_manager_db::{Database, NewAccount, Timestamp, UserRole, Vault};
 use d7y_origin::{Origin, OriginConfig};
 use http::{Method, Request, StatusCode, header};
 use serde_json::{Value, json};
@@ -111,16 +111,16 @@ impl Api {
     /// A token of a user: 1 is root, 2 is guest.
     async fn token(&self, user_id: i64, scopes: &[&str]) -> String {
         let token = identity::new_token();
-        let new = NewToken {
+        let new = d7y_manager_db::entity::token::Model {
             user_id,
             name: "test".into(),
             hash: identity::token_hash(token.expose()),
-            prefix: String::new(),
-            scopes: scopes.iter().map(|scope| (*scope).to_owned()).collect(),
-            expires_at: None,
-            made_with: None,
+            prefix: Some(String::new()),
+            scopes: json!(scopes).to_string(),
+            created_at: Timestamp::now().0,
+            ..Default::default()
         };
-        self.manager.db.add_token(new, Timestamp::now()).await.unwrap();
+        self.manager.db.add_token(new).await.unwrap();
         format!("Bearer {}", token.expose())
     }
 
@@ -238,7 +238,7 @@ async fn harbor_asks(scope: &str, means: &str) {
     assert_eq!(job["result"]["job_states"][0]["results"][0]["scheduler_cluster_id"], 1);
     let row = api.manager.db.job(1).await.unwrap().unwrap();
     assert!(!format!("{row:?}{job}").contains("short-lived"));
-    let login = api.manager.db.credential(&api.manager.vault, "harbor.example", &[1]).await.unwrap();
+    let login = api.manager.db.credential(&api.manager.vault, "harbor.example", 1).await.unwrap();
     assert_eq!(login, Some(d7y_manager_db::RegistryLogin::authorization("Bearer short-lived")));
 }
 
@@ -255,7 +255,7 @@ async fn an_older_harbor_preheats_as_with_dragonfly_1() {
         "tag": "1.2",
     });
     assert_eq!(api.expect(200, "POST /preheats", &token, request).await, json!({ "ID": "1" }));
-    let login = api.manager.db.credential(&api.manager.vault, "harbor.example", &[1]).await.unwrap();
+    let login = api.manager.db.credential(&api.manager.vault, "harbor.example", 1).await.unwrap();
     assert_eq!(login, Some(d7y_manager_db::RegistryLogin::authorization("Bearer short-lived")));
     let job = api.get("/preheats/1", &token).await;
     assert!(job["status"] == "WAITING" && job["startTime"].is_string(), "{job}");

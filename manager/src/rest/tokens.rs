@@ -2,10 +2,11 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use d7y_manager_db::Timestamp;
 use d7y_manager_db::entity::token;
-use d7y_manager_db::{NewToken, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::access::{Call, Caller, Credential};
 use super::audit::{self, Changed};
@@ -113,19 +114,21 @@ pub(super) async fn create(
         return Err(ApiError::forbidden(problem));
     }
     let token = identity::new_token();
-    let new = NewToken {
+    let new = token::Model {
         user_id: caller.user_id,
         name: request.name,
         hash: identity::token_hash(token.expose()),
-        prefix: token.expose().chars().take(PREFIX_CHARS).collect(),
-        scopes: scopes.iter().map(ToString::to_string).collect(),
-        expires_at,
+        prefix: Some(token.expose().chars().take(PREFIX_CHARS).collect()),
+        scopes: json!(Vec::from_iter(scopes.iter().map(ToString::to_string))).to_string(),
+        expires_at: expires_at.map(|at| at.0),
+        created_at: app.clock.wall().0,
         made_with: match caller.credential {
             Credential::Token(id) => Some(id),
             Credential::Password | Credential::Session(_) | Credential::Kubernetes => None,
         },
+        ..token::Model::default()
     };
-    let kept = app.db.add_token(new, app.clock.wall()).await?;
+    let kept = app.db.add_token(new).await?;
     Ok((audit::made(audited(&kept)), Json(MadeToken { view: view(&kept), token: token.expose().to_owned() })))
 }
 
@@ -141,7 +144,7 @@ pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> C
     if before.user_id != caller.user_id {
         roles::may_manage(&app, &caller, &users::find(&app, before.user_id).await?).await?;
     }
-    if !app.db.remove_token(id, Some(before.user_id)).await? {
+    if !app.db.remove_token(id).await? {
         return Err(ApiError::missing("personal access token", id));
     }
     dependents::deleted(audited(&before), gone)

@@ -218,7 +218,8 @@ async fn a_step_without_news_reads_no_placement() {
     let (holding, address) = Holding::start().await;
     let _scheduler = Member::join_at(manager.running.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
     let job = placed_job(&manager, &registry).await;
-    let db = d7y_manager_db::Database::open(&directory.path().join("manager.db")).await.unwrap();
+    let file = d7y_manager_db::Location::File(directory.path().join("manager.db"));
+    let db = d7y_manager_db::Database::at(&file).await.unwrap();
     // The job shows the node before the scheduler's first report is stored, and that report would replace the mark.
     let mut questions = holding.questions.subscribe();
     tokio::time::timeout(SOON, questions.wait_for(|count| *count >= 3)).await.unwrap().unwrap();

@@ -1,7 +1,7 @@
 use super::*;
 
 /// A personal access token; only its hash is kept.
-#[derive(Clone, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
+#[derive(Clone, Default, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "personal_access_token")]
 pub struct Model {
     #[sea_orm(primary_key)]

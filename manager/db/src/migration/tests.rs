@@ -160,7 +160,7 @@ async fn backup_is_complete_private_and_made_only_before_a_migration() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     for _ in 0..2 {
-        Database::open(&at("new.db")).await.unwrap().close().await.unwrap();
+        Database::at(&Location::File(at("new.db"))).await.unwrap().close().await.unwrap();
     }
     assert_eq!(backups(directory.path()), [""; 0]);
 
@@ -168,7 +168,7 @@ async fn backup_is_complete_private_and_made_only_before_a_migration() {
     fs::write(at("manager.db.v2.backup"), "of an earlier attempt").unwrap();
     fs::write(at("manager.db.v2.backup.partial"), "left by a kill").unwrap();
     for _ in 0..2 {
-        Database::open(&at("manager.db")).await.unwrap().close().await.unwrap();
+        Database::at(&Location::File(at("manager.db"))).await.unwrap().close().await.unwrap();
     }
     assert_eq!(backups(directory.path()), ["manager.db.v2.backup", "manager.db.v2.backup.first"]);
     assert_eq!(fs::read(at("manager.db.v2.backup.first")).unwrap(), b"of an earlier attempt");
@@ -185,7 +185,7 @@ async fn backup_failure_prevents_the_migration() {
     let path = directory.path().join("manager.db");
     let raw = released_database(&path).await;
     fs::create_dir(directory.path().join("manager.db.v2.backup.partial")).unwrap();
-    assert!(matches!(Database::open(&path).await, Err(DbError::Backup { .. })));
+    assert!(matches!(Database::at(&Location::File(path.clone())).await, Err(DbError::Backup { .. })));
     assert_eq!(Migrator::applied(&raw).await.unwrap().len(), 2);
 }
 

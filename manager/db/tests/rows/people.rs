@@ -42,7 +42,7 @@ async fn a_provider_holds_its_roles_and_takes_its_users_and_their_tokens_with_it
     assert_eq!(db.vouch(person("2"), T).await.unwrap().name, "corp:ann#2");
     db.disown("1").await.unwrap();
     assert_eq!(db.user_of_subject("1").await.unwrap().unwrap().vouched_at, None);
-    let token = db.add_token(new_token(ann.id, "h"), T).await.unwrap();
+    let token = db.add_token(new_token(ann.id, "h")).await.unwrap();
     for replica in 0..2 {
         db.note_use(&token, Timestamp(replica)).await.unwrap();
     }

@@ -93,8 +93,8 @@ async fn a_user_has_so_many_jobs_and_tokens_and_a_step_without_news_writes_nothi
     assert!(matches!(job(&fixture, &[1], None).await, Err(DbError::TooMany(_))));
     db.restore_root("root", "none", T).await.unwrap();
     let token = |number: i64| {
-        let expires_at = (number == 0).then_some(T);
-        db.add_token(NewToken { expires_at, ..new_token(1, &number.to_string()) }, T)
+        let expires_at = (number == 0).then_some(T.0);
+        db.add_token(token::Model { expires_at, ..new_token(1, &number.to_string()) })
     };
     for number in 0..=1000 {
         token(number).await.expect("the one that has expired makes room");
