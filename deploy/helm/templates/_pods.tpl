@@ -189,16 +189,7 @@ and annotations. `kubectl drain` and the cluster autoscaler keep pods that have 
 {{- $values := get .root.Values .name -}}
 {{- $ca := ternary "" (.root.Values.registryCA | default "") (eq .name "scheduler") -}}
 {{- $mounts := concat (.mounts | default list) ($values.extraVolumeMounts | default list) }}
-{{- $volumes := $values.extraVolumes | default list }}
-{{- /* Every daemon of 1ee44634 could write to these directories, so settings may name them. */}}
-{{- range $name, $path := dict "d7y-lib" "/var/lib/d7y" "d7y-run" "/run/d7y" }}
-  {{- $isNeeded := list $values.config $values.extraEnv | toJson | regexMatch (print $path `[/"]`) }}
-  {{- range $mounts }}{{ if eq (clean .mountPath) $path }}{{ $isNeeded = false }}{{ end }}{{ end }}
-  {{- if $isNeeded }}
-    {{- $mounts = append $mounts (dict "name" $name "mountPath" $path) }}
-    {{- $volumes = append $volumes (dict "name" $name "emptyDir" dict) }}
-  {{- end }}
-{{- end -}}
+{{- $volumes := $values.extraVolumes | default list -}}
 metadata:
   labels:
     {{- include "d7y.podLabels" (list .name $values .root) | nindent 4 }}

@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use crate::cluster_file::{ClusterFile, Host};
 use crate::component::Component;
 use crate::host_key::{HostKey, PublicKey, bytes};
-use crate::keys::{DOOR, door_client};
+use crate::keys::door_client;
 use crate::membership::Membership;
 use crate::socket::Socket;
 use crate::stream::{Stream, explained};
@@ -172,9 +172,6 @@ pub(crate) async fn apply(
         let socket = TcpStream::connect(manager).await?;
         socket.set_nodelay(true)?;
         let stream = connector.connect(name, Socket::new(socket)).await.map_err(explained)?;
-        if stream.get_ref().1.alpn_protocol() != Some(DOOR) {
-            return Err(io::Error::other("the manager does not issue certificates; upgrade it"));
-        }
         let mut stream = Stream::tls(stream, None);
         let signature = hex::encode(key.sign(&challenge(&stream)?));
         send(&mut stream, &Signed { application, signature }).await?;

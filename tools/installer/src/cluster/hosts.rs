@@ -144,12 +144,7 @@ impl Manager {
                 .map_err(|why| anyhow!("{manager} (use --manager for another address): {why}"))?;
             let answer =
                 call(&mut HostsClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)).await;
-            answer.map(Response::into_inner).map_err(|status| match status.code() {
-                tonic::Code::Unimplemented => {
-                    anyhow!("the manager at {manager} does not support join tokens; upgrade it")
-                }
-                _ => anyhow!("{}", status.message()),
-            })
+            answer.map(Response::into_inner).map_err(|status| anyhow!("{}", status.message()))
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let answer = runtime.block_on(async { tokio::time::timeout(PATIENCE, asking).await });

@@ -4,7 +4,6 @@
 //! present labels.
 
 use anyhow::Result;
-use d7y_kubernetes::Error;
 use serde_json::Value;
 
 use super::status::Status;
@@ -14,11 +13,7 @@ const MAX_NAMED: usize = 5;
 
 /// Returns a sentence that names them, or `None` if there are none.
 pub async fn obstacle(status: &Status<'_>, node: &Value) -> Result<Option<String>> {
-    let pods = match status.pods().await {
-        // The chart of an earlier release does not allow this request.
-        Err(Error::Status { code: 403, .. }) => return Ok(None),
-        pods => pods?,
-    };
+    let pods = status.pods().await?;
     let ended = items(&pods["items"]).filter(|pod| would_end(pod, node)).map(|pod| &pod["metadata"]);
     let ended: Vec<_> = ended
         .take(MAX_NAMED)
