@@ -32,13 +32,6 @@ pub(crate) enum IdentityError {
     Busy,
 }
 
-/// Whom a password's turn comes after.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lane {
-    Anybody,
-    Known,
-}
-
 /// The turns of those who want a password hashed.
 #[derive(Debug)]
 pub(crate) struct Hashing {
@@ -89,15 +82,13 @@ fn hashed(password: &Secret) -> Result<String, IdentityError> {
 impl Hashing {
     /// [`hash_password`], after those who wait already.
     pub async fn hash(&self, password: Secret) -> Result<String, IdentityError> {
-        self.line_up(Lane::Known)?.in_turn(move || hashed(&password)).await
+        self.line_up(true)?.in_turn(move || hashed(&password)).await
     }
 
     /// Before the user is looked up, so that those who guess do not crowd the database either.
-    pub fn line_up(&self, lane: Lane) -> Result<PlaceInLine, IdentityError> {
-        let Turns { wanted, hashing } = match lane {
-            Lane::Anybody => &self.anybody,
-            Lane::Known => &self.known,
-        };
+    /// `is_known` is true for a user who has logged in from that address before.
+    pub fn line_up(&self, is_known: bool) -> Result<PlaceInLine, IdentityError> {
+        let Turns { wanted, hashing } = if is_known { &self.known } else { &self.anybody };
         let place = wanted.clone().try_acquire_owned().map_err(|_| IdentityError::Busy)?;
         Ok(PlaceInLine { place, hashing: hashing.clone() })
     }
@@ -154,7 +145,7 @@ mod tests {
             [(&one, Some(&hash), true), (&two, Some(&hash), false), (&one, None, false)]
         {
             let fits = Hashing::default()
-                .line_up(Lane::Known)
+                .line_up(true)
                 .unwrap()
                 .password_fits(Secret::new(password), hash.cloned())
                 .await

@@ -37,7 +37,6 @@ pub mod settings;
 mod survey;
 mod zones;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +44,7 @@ use std::time::Duration;
 use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::obstacle;
 use d7y_chassis::spans::{SpanCounts, Spans};
-use d7y_chassis::tasks::Starting;
+use d7y_chassis::tasks::{Starting, until};
 use d7y_chassis::{Health, OnEnd, Secret, Tasks};
 use d7y_identity::Component;
 pub use d7y_manager_db::Timestamp;
@@ -59,7 +58,6 @@ use d7y_proto::manager::registries_server::RegistriesServer;
 use d7y_proto::manager::warm_ups_server::WarmUpsServer;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 pub use clock::Clock;
@@ -166,28 +164,28 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         pulse: pulse::Pulse::default(),
         _lock: lock,
     });
-    take_up(&manager, &config.warm_up, tasks).await?;
+    take_up(&manager, tasks).await?;
     // Before anybody is answered: who finds the manager healthy can log in.
     let first_password = secrets::first_user(&manager.db, &config).await?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], manager.registry.clone(), health);
     serve_grpc(tasks, manager.clone(), grpc);
     serve_rest(tasks, manager.clone(), rest, door);
     let carry_on = preheat::CarryOn::new(manager.clone(), tasks.clone());
-    keep(tasks, "cluster secret", tasks.shutdown().closing(), manager.identity.clone().watch());
-    keep(tasks, "job reconciler", tasks.shutdown().stopping(), carry_on.run());
+    keep(tasks, "cluster secret", manager.identity.clone().watch());
+    tasks.supervise("job reconciler", carry_on.run());
     if let Some(client) = pods {
         let pods = PendingPods::new(manager.clone(), config.pending_pods);
-        keep(tasks, "pending pods", tasks.shutdown().closing(), pods.run(client));
+        keep(tasks, "pending pods", pods.run(client));
     }
     let new_nodes = nodes.map(|client| new_nodes::NewNodes::new(client, config.new_nodes).run());
-    new_nodes.into_iter().for_each(|run| keep(tasks, "new nodes", tasks.shutdown().closing(), run));
+    new_nodes.into_iter().for_each(|run| keep(tasks, "new nodes", run));
     tasks.on_flush("database", async move { Ok(db.close().await?) });
     tracing::info!(rest = %rest_address, grpc = %grpc_address, metrics = %metrics_address, "listening");
     Ok(Running { rest: rest_address, grpc: grpc_address, metrics: metrics_address, first_password })
 }
 
 /// Goes on from what the database has, beside whichever replicas use it.
-async fn take_up(manager: &Arc<Manager>, warm_up: &WarmUpConfig, tasks: &Tasks) -> Result<(), DbError> {
+async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
     let Manager { db, clock, .. } = &**manager;
     match db.is_shared() {
         true => db.agree_on_key(&manager.vault).await?,
@@ -198,19 +196,14 @@ async fn take_up(manager: &Arc<Manager>, warm_up: &WarmUpConfig, tasks: &Tasks) 
     db.default_cluster(clock.wall()).await?;
     manager.config.ldap.remap_users(db).await?;
     manager.issuing.list_revoked(db).await?;
-    keep_nodes_warm(tasks, manager.clone(), warm_up).await;
-    let manager = manager.clone();
-    keep(tasks, "pulse", tasks.shutdown().stopping(), async move { manager.keep_pulse().await });
-    Ok(())
-}
-
-/// The configured list is applied before the first node can ask for it.
-async fn keep_nodes_warm(tasks: &Tasks, manager: Arc<Manager>, config: &WarmUpConfig) {
-    if let Some(file) = config.images_file.clone() {
-        let list = preheat::WarmUpList::open(manager.clone(), file).await;
-        keep(tasks, "warm-up list", tasks.shutdown().closing(), list.watch());
+    // The configured list is applied before the first node can ask for it.
+    if let Some(file) = manager.config.warm_up.images_file.clone() {
+        keep(tasks, "warm-up list", preheat::WarmUpList::open(manager.clone(), file).await.watch());
     }
-    keep(tasks, "warm nodes", tasks.shutdown().closing(), async move { manager.keep_warm().await });
+    let (warming, beating) = (manager.clone(), manager.clone());
+    keep(tasks, "warm nodes", async move { warming.keep_warm().await });
+    tasks.supervise("pulse", async move { beating.keep_pulse().await });
+    Ok(())
 }
 
 async fn open(address: SocketAddr, key: &'static str) -> Result<(TcpListener, SocketAddr), BindError> {
@@ -223,7 +216,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let interval = manager.config.keep_alive.interval.get();
     let identity = manager.identity.clone();
     let hosts = Hosts(manager.clone());
-    keep(tasks, "deleted nodes", tasks.shutdown().closing(), hosts.clone().keep_revoking_deleted_nodes());
+    keep(tasks, "deleted nodes", hosts.clone().keep_revoking_deleted_nodes());
     let warm_ups = WarmUpsServer::new(preheat::WarmUps(manager.clone()));
     let warm_ups = Gated::new(warm_ups.max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
     let granted = Arc::new(preheat::Registries::new(manager.clone(), tasks.shutdown().closing()));
@@ -253,28 +246,16 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
 }
 
 fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, door: rest::Door) {
-    let (closing, [surveyor, watcher, scheduling]) =
-        (|| tasks.shutdown().closing(), [(); 3].map(|()| manager.clone()));
-    keep(tasks, "certificate for people", closing(), door.web.clone().watch());
-    keep(tasks, "survey", closing(), async move { surveyor.keep_surveying().await });
-    keep(tasks, "changes", closing(), async move { watcher.changes.keep_looking(&watcher.db).await });
-    keep(tasks, "schedules", closing(), async move { scheduling.keep_schedules().await });
+    let [surveyor, watcher, scheduling] = [(); 3].map(|()| manager.clone());
+    keep(tasks, "certificate for people", door.web.clone().watch());
+    keep(tasks, "survey", async move { surveyor.keep_surveying().await });
+    keep(tasks, "changes", async move { watcher.changes.keep_looking(&watcher.db).await });
+    keep(tasks, "schedules", async move { scheduling.keep_schedules().await });
     let serving = rest::serve(listener, rest::router(manager), door, rest::Limits::default(), tasks.clone());
-    tasks.spawn("rest server", OnEnd::Fatal, async move {
-        serving.await;
-        Ok::<_, Infallible>(())
-    });
+    tasks.run("rest server", OnEnd::Fatal, serving);
 }
 
-/// Runs a loop until a phase of the shutdown.
-fn keep(
-    tasks: &Tasks,
-    name: &'static str,
-    until: CancellationToken,
-    work: impl Future<Output: Send> + Send + 'static,
-) {
-    tasks.spawn(name, OnEnd::Fatal, async move {
-        until.run_until_cancelled(work).await;
-        Ok::<_, Infallible>(())
-    });
+/// Runs a loop until the daemon closes its listeners.
+fn keep(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    tasks.run(name, OnEnd::Fatal, until(tasks.shutdown().closing(), work));
 }

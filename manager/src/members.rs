@@ -2,15 +2,13 @@
 //!
 //! One stream per member. While it lives and says something, the member's row is fresh; when it ends, or is silent for
 //! three intervals, the row is out of every view. Nothing of this is in memory only: views are questions to the database,
-//! so that several managers show the same. Peers are answered from the [`Roster`] that was read last.
+//! so that several managers show the same. Peers are answered from the [`Roster`](crate::pulse::Roster) that was read last.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::{OnEnd, Tasks};
+use d7y_chassis::Tasks;
 use d7y_identity::{Caller, Component};
 use d7y_manager_db::entity::{cluster, member};
 use d7y_manager_db::{DbError, Kind, NewMember, PeerRole, SeenPeer};
@@ -18,14 +16,12 @@ use d7y_proto::manager as wire;
 use d7y_proto::manager::manager_server;
 use d7y_proto::manager::member_message::Message;
 use d7y_types::advertised;
-use futures_util::Stream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::manager::Manager;
 use crate::preheat::unknown_cluster;
-use crate::pulse::Roster;
 use crate::searcher::Whereabouts;
 
 /// How long a new stream may take to register.
@@ -37,7 +33,7 @@ const MAX_PEERS: usize = 131_072;
 /// As much as every database keeps.
 const MAX_ADDRESS_BYTES: usize = 255;
 
-type Outbound = Pin<Box<dyn Stream<Item = Result<wire::ManagerMessage, Status>> + Send>>;
+type Outbound = ReceiverStream<Result<wire::ManagerMessage, Status>>;
 type Answers = mpsc::Sender<Result<wire::ManagerMessage, Status>>;
 
 /// The gRPC service.
@@ -67,12 +63,8 @@ impl manager_server::Manager for Members {
     ) -> Result<Response<Outbound>, Status> {
         let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
         let (answers, outbound) = mpsc::channel(1);
-        let (members, inbound) = (self.clone(), request.into_inner());
-        self.tasks.spawn("member", OnEnd::Expected, async move {
-            members.attend(inbound, caller, answers).await;
-            Ok::<_, Infallible>(())
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
+        self.tasks.detach("member", self.clone().attend(request.into_inner(), caller, answers));
+        Ok(Response::new(ReceiverStream::new(outbound)))
     }
 
     async fn discover(
@@ -88,7 +80,9 @@ impl manager_server::Manager for Members {
                 let hostname = asked.peer_id.chars().take(MAX_NAME_BYTES).collect();
                 let node = Whereabouts { ip: ip.parse().ok().or(seen), hostname, idc, location };
                 let own = || roster.clusters().iter().find(|cluster| caller.may_join(&cluster.name));
-                self.search(&roster, &node).filter(|best| caller.may_join(&best.name)).or_else(own)
+                let best =
+                    self.manager.searcher.rank(roster.clusters(), &node).first().map(|(best, _)| *best);
+                best.filter(|best| caller.may_join(&best.name)).or_else(own)
             }
             None => roster.cluster(&asked.cluster),
         };
@@ -250,10 +244,6 @@ impl Members {
         db.keep_alive(member.id, heard).await?;
         crowd.noted = Some(began);
         Ok(())
-    }
-
-    fn search<'a>(&self, roster: &'a Roster, node: &Whereabouts) -> Option<&'a cluster::Model> {
-        self.manager.searcher.rank(roster.clusters(), node).first().map(|(best, _)| *best)
     }
 
     async fn cluster(&self, name: &str) -> Result<cluster::Model, Status> {

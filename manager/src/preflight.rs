@@ -16,28 +16,24 @@ impl DaemonConfig for Config {
     }
 
     fn preflight(&self, checks: &mut Preflight<'_>) {
-        check(self, checks);
-    }
-}
-
-fn check(config: &Config, checks: &mut Preflight<'_>) {
-    let has_directory = checks.directory(&config.directory, DIRECTORY);
-    checks.address(config.rest.listen, "rest.listen");
-    checks.address(config.grpc.listen, "grpc.listen");
-    checks.address(config.metrics.listen, "metrics.listen");
-    let identity = checks.require(open_identity(config));
-    checks.require(open_origin(config));
-    let location = checks.require(secrets::database(config));
-    // The remaining checks read files in the directory, and would only repeat its error.
-    if !has_directory {
-        return;
-    }
-    if let Some(identity) = identity {
-        checks.require(secrets::stored_web(config, &identity));
-    }
-    let vault = checks.require(secrets::stored_vault(config));
-    if let Some((location, vault)) = location.zip(vault) {
-        let checked = checks.block_on(Database::check(&location, vault.as_ref()));
-        checks.require(checked.map_err(|error| database_error(error, &location)));
+        let has_directory = checks.directory(&self.directory, DIRECTORY);
+        checks.address(self.rest.listen, "rest.listen");
+        checks.address(self.grpc.listen, "grpc.listen");
+        checks.address(self.metrics.listen, "metrics.listen");
+        let identity = checks.require(open_identity(self));
+        checks.require(open_origin(self));
+        let location = checks.require(secrets::database(self));
+        // The remaining checks read files in the directory, and would only repeat its error.
+        if !has_directory {
+            return;
+        }
+        if let Some(identity) = identity {
+            checks.require(secrets::stored_web(self, &identity));
+        }
+        let vault = checks.require(secrets::stored_vault(self));
+        if let Some((location, vault)) = location.zip(vault) {
+            let checked = checks.block_on(Database::check(&location, vault.as_ref()));
+            checks.require(checked.map_err(|error| database_error(error, &location)));
+        }
     }
 }

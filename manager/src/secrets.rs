@@ -2,11 +2,10 @@
 //! browsers, and the first user.
 
 use std::fs::{self, File, Permissions};
-use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use d7y_chassis::config::ConfigError;
 use d7y_chassis::durable::{self, Readers};
 use d7y_chassis::obstacle::Obstacle;
@@ -28,20 +27,13 @@ const BROWSER_CERTIFICATE: &str = "browser.pem";
 /// The first user.
 const ROOT: &str = "root";
 
-#[derive(Debug, thiserror::Error)]
-#[error("cannot use the key file {path} (configuration key secrets.keyFile)")]
-struct KeyFileError {
-    path: PathBuf,
-    source: io::Error,
-}
-
 /// Opens the vault with the configured key, or with one that is made once and kept in a file that only its owner reads.
 pub(crate) fn vault(config: &Config) -> anyhow::Result<Vault> {
     if let Some(vault) = stored_vault(config)? {
         return Ok(vault);
     }
     let (path, key) = (config.directory.join(KEY), hex::encode(rand::random::<[u8; 32]>()));
-    durable::replace(&path, key.as_bytes(), Readers::None).map_err(|source| KeyFileError { path, source })?;
+    durable::replace(&path, key.as_bytes(), Readers::None).with_context(|| unusable(&path))?;
     Ok(Vault::new(&key)?)
 }
 
@@ -53,29 +45,27 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
     }
     let made = config.directory.join(KEY);
     let path = config.secrets.key_file.as_ref().unwrap_or(&made);
-    let failed = |source| KeyFileError { path: path.clone(), source };
-    let key = match durable::read(path).map_err(failed)? {
-        Some(key) => String::from_utf8_lossy(&key).into_owned(),
-        None if path.is_symlink() && !path.exists() => {
-            let advice = "it is a link to a missing file; mount that file's volume or restore the key";
-            return Err(failed(io::Error::new(io::ErrorKind::NotFound, advice)).into());
-        }
+    let Some(key) = durable::read(path).with_context(|| unusable(path))? else {
         // Also one that was never synced: nothing was sealed with it.
-        None if config.secrets.key_file.is_none() && !path.is_symlink() => return Ok(None),
-        None => {
-            return Err(failed(io::Error::new(
-                io::ErrorKind::NotFound,
-                "the file contains no key; generate one with `openssl rand -hex 32`",
-            ))
-            .into());
+        if config.secrets.key_file.is_none() && !path.is_symlink() {
+            return Ok(None);
         }
+        let advice = match path.is_symlink() && !path.exists() {
+            true => "it is a link to a missing file; mount that file's volume or restore the key",
+            false => "the file contains no key; generate one with `openssl rand -hex 32`",
+        };
+        return Err(anyhow!(advice).context(unusable(path)));
     };
-    Vault::new(key.trim()).map(Some).with_context(|| {
+    Vault::new(&String::from_utf8_lossy(&key)).map(Some).with_context(|| {
         format!(
             "there is no key in {}: restore it from a backup, or move it away and store the credentials again",
             path.display()
         )
     })
+}
+
+fn unusable(key_file: &Path) -> String {
+    format!("cannot use the key file {} (configuration key secrets.keyFile)", key_file.display())
 }
 
 pub(crate) fn open_identity(config: &Config) -> Result<Identity, Obstacle> {

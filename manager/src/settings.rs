@@ -30,9 +30,9 @@ const PEER: &[Setting] = &[
     ("rates.taskUpload", rate),
     ("rates.upload", rate),
     ("store.limit", store_limit),
-    ("store.scrub.rate", scrub_rate),
+    ("store.scrub.rate", |text| text.parse::<ByteSize>().map(drop)),
     ("store.scrub.interval", scrub_interval),
-    ("shedding.delay", duration),
+    ("shedding.delay", |text| text.parse::<HumanDuration>().map(drop)),
     (APPLICATIONS, check_list::<Vec<ApplicationConfig>>),
     ("proxy.block", check_list::<Patterns>),
 ];
@@ -135,14 +135,6 @@ fn rate(text: &str) -> Result<(), String> {
         1..LEAST_RATE_BYTES => Err("must be at least 1MiB, or 0 for no limit".to_owned()),
         _ => Ok(()),
     }
-}
-
-fn scrub_rate(text: &str) -> Result<(), String> {
-    text.parse::<ByteSize>().map(drop)
-}
-
-fn duration(text: &str) -> Result<(), String> {
-    text.parse::<HumanDuration>().map(drop)
 }
 
 fn scrub_interval(text: &str) -> Result<(), String> {

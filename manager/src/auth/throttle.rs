@@ -194,12 +194,8 @@ fn wait_after(subject: Subject, failures: u32) -> Duration {
         Subject::Name(_) => LONGEST_WAIT_BY_NAME,
         Subject::Source(_) | Subject::Known(_) => LONGEST_WAIT,
     };
-    match failures.checked_sub(FREE + 1) {
-        None => Duration::ZERO,
-        Some(beyond) => 1_u32
-            .checked_shl(beyond)
-            .map_or(longest, |times| FIRST_WAIT.checked_mul(times).unwrap_or(longest).min(longest)),
-    }
+    let Some(beyond) = failures.checked_sub(FREE + 1) else { return Duration::ZERO };
+    FIRST_WAIT.saturating_mul(2_u32.saturating_pow(beyond)).min(longest)
 }
 
 #[cfg(test)]

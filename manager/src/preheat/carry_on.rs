@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{OnEnd, Tasks};
+use d7y_chassis::Tasks;
 use d7y_manager_core::Failure;
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState, Kind, Timestamp};
@@ -132,10 +132,9 @@ impl CarryOn {
                 continue;
             }
             let (this, stopping) = (self.clone(), self.tasks.shutdown().stopping());
-            self.tasks.spawn("job", OnEnd::Expected, async move {
+            self.tasks.detach("job", async move {
                 stopping.run_until_cancelled(this.drive(job.id)).await;
                 this.driven.lock().remove(&job.id);
-                Ok::<_, std::convert::Infallible>(())
             });
         }
     }

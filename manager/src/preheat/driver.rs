@@ -234,15 +234,14 @@ impl<'a> Driver<'a> {
         views: &BTreeMap<i64, Arc<View>>,
         clusters: &mut [Cluster],
     ) -> Result<(), DbError> {
-        let Site { manager, schedulers, .. } = self.site;
         gate.choose(clusters);
         for (job, run) in self.runs.iter_mut().enumerate() {
             for (view, cluster) in
                 views.values().zip(clusters.iter_mut()).filter(|(_, it)| it.outage.is_none())
             {
                 let chosen: Vec<_> = gate.chosen(job).filter(|(of, _)| *of == cluster.id).cloned().collect();
-                run.assign(manager, cluster, &chosen).await?;
-                if run.place(manager, schedulers, view, cluster).await? {
+                run.assign(&self.site.manager, cluster, &chosen).await?;
+                if run.place(self.site, view, cluster).await? {
                     self.moved = Instant::now();
                 }
                 for peer in chosen {

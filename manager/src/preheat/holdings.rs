@@ -96,6 +96,14 @@ pub(crate) fn announced(content: &Content) -> Option<Sha256Digest> {
     }
 }
 
+/// As peers name it: to them an entry of an artifact is a file.
+pub(crate) fn task_of(content: &Content) -> Sha256Digest {
+    match content {
+        Content::Layer(layer) => Content::of_entry(layer.clone()).task(),
+        Content::File(file) => file.task(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use d7y_types::{Compression, Format, LayerRef};

@@ -38,7 +38,7 @@ mod warm_up;
 pub(crate) use carry_on::CarryOn;
 pub(crate) use content::{JobContent, Variant};
 pub(crate) use grants::Registries;
-pub(crate) use holdings::{Holdings, announced};
+pub(crate) use holdings::{Holdings, announced, task_of};
 pub(crate) use known_documents::KnownDocuments;
 pub(crate) use order::{
     CANCELLED, DEFAULT_TIMEOUT, Keyring, MAX_TIMEOUT, NEWEST_JOBS, OUT_OF_TIME, REMOVAL, Terms, Unwished,

@@ -11,6 +11,7 @@ use d7y_manager_db::{DbError, JobState, NewJob};
 use d7y_types::Content;
 
 use super::content::JobContent;
+use super::holdings::task_of;
 use super::order::{REMOVAL, Terms, is_removal};
 use crate::auth::permission::ASK_FOR_ALL_JOBS;
 use crate::manager::Manager;
@@ -144,13 +145,7 @@ impl StoredJob {
 
 /// True if a peer may give both lists one pin. It appends a hub's listing to a list of files, and `mine` may name that listing itself.
 fn shares_pin(mine: &[Content], theirs: &[Content]) -> bool {
-    let task = |content: &Content| match content {
-        Content::Layer(layer) => Content::of_entry(layer.clone()).task(),
-        Content::File(file) => file.task(),
-    };
     let may_be_longer = matches!(theirs.first(), Some(Content::File(_)));
-    mine.iter()
-        .take(if may_be_longer { theirs.len() } else { mine.len() })
-        .map(task)
-        .eq(theirs.iter().map(task))
+    let compared = if may_be_longer { theirs.len() } else { mine.len() };
+    mine.iter().take(compared).map(task_of).eq(theirs.iter().map(task_of))
 }

@@ -42,11 +42,7 @@ impl Bytes {
         let mut rows = rows.peekable();
         let (mut done, mut total) = (0_u64, rows.peek().map(|_| 0_u64));
         for row in rows {
-            let size = match usize::try_from(row.layer).ok().and_then(|number| tasks.get(number)) {
-                Some(Content::Layer(layer)) => Some(layer.size),
-                Some(Content::File(file)) => file.version.bytes,
-                None => None,
-            };
+            let size = usize::try_from(row.layer).ok().and_then(|number| tasks.get(number)?.bytes());
             let is_reported = row.bytes_total > 0 || row.state == PlacementState::Done;
             let size = size.or(is_reported.then_some(row.bytes_total.unsigned_abs()));
             let present =

@@ -164,19 +164,17 @@ impl Manager {
         Ok(job.map_or(Run::Taken, Run::Started))
     }
 
-    /// True if the REST API would let this user begin a job.
-    async fn may_preheat(&self, user: &user::Model) -> Result<bool, DbError> {
-        let rights = Rights::of_user(&self.db, user).await?;
-        Ok(may_act_unattended(user, self.clock.wall()) && rights.have(Permission::Write(Resource::Jobs)))
-    }
-
+    /// The schedule's user, if the REST API would let that user begin a job.
     async fn user_of(&self, row: &schedule::Model) -> Result<user::Model, Unwished> {
-        match self.db.user(row.user_id).await? {
-            Some(user) if self.may_preheat(&user).await? => Ok(user),
-            _ => Err(Unwished::Conflict(
-                "the schedule's user is disabled, or no longer has permission to preheat".into(),
-            )),
+        if let Some(user) = self.db.user(row.user_id).await?
+            && may_act_unattended(&user, self.clock.wall())
+            && Rights::of_user(&self.db, &user).await?.have(Permission::Write(Resource::Jobs))
+        {
+            return Ok(user);
         }
+        Err(Unwished::Conflict(
+            "the schedule's user is disabled, or no longer has permission to preheat".into(),
+        ))
     }
 
     /// With the rights that its user has now.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use d7y_manager_core::Holders;
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, Placement, PlacementState, Stored, Timestamp};
-use d7y_types::{Content, Sha256Digest};
+use d7y_types::Content;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -14,6 +14,7 @@ use super::listing::Listed;
 use super::pages::time;
 use crate::preheat::{
     Bytes, CANCELLED, OUT_OF_TIME, PreheatArgs, RequestPart, Terms, Variant, announced, is_removal, share,
+    task_of,
 };
 
 /// A preheat, or a removal.
@@ -325,14 +326,6 @@ impl JobView {
     }
 }
 
-/// As peers name it: to them an entry of an artifact is a file.
-fn task_of(content: &Content) -> Sha256Digest {
-    match content {
-        Content::Layer(layer) => Content::of_entry(layer.clone()).task(),
-        Content::File(file) => file.task(),
-    }
-}
-
 fn result(cluster: i64, url: &str, placements: &[Placement]) -> ClusterResult {
     let mut peers: BTreeMap<&str, (bool, Option<&str>)> = BTreeMap::new();
     for row in placements.iter().filter(|row| row.cluster_id == cluster) {
@@ -355,16 +348,13 @@ fn result(cluster: i64, url: &str, placements: &[Placement]) -> ClusterResult {
 
 impl From<&Content> for JobLayer {
     fn from(content: &Content) -> Self {
-        let (digest, size) = match content {
-            Content::Layer(layer) => (Some(layer.digest), Some(layer.size)),
-            Content::File(file) => (file.digest, file.version.bytes),
-        };
-        let name = match content {
-            Content::Layer(_) => None,
+        let (digest, name) = match content {
+            Content::Layer(layer) => (Some(layer.digest), None),
             Content::File(file) => {
-                Some(files::shown(if file.title.is_empty() { &file.url } else { &file.title }))
+                (file.digest, Some(if file.title.is_empty() { &file.url } else { &file.title }))
             }
         };
+        let (size, name) = (content.bytes(), name.map(|name| files::shown(name)));
         let (task, digest) = (task_of(content).to_string(), digest.map(|digest| digest.to_string()));
         Self { task, digest, size, name, tracked: announced(content).is_some() }
     }

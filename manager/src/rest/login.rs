@@ -16,7 +16,6 @@ use crate::auth::pace::{Cost, Payer};
 use crate::auth::reach::Reach;
 use crate::auth::throttle::{Charge, Line, Try};
 use crate::groups::{GroupMapping, Person, first_match};
-use crate::identity::Lane;
 use crate::ldap::LDAP;
 use crate::manager::Manager;
 use crate::metrics::ByResult;
@@ -55,8 +54,7 @@ pub(super) async fn check(
 ) -> Result<Option<user::Model>, ApiError> {
     // To a directory, and to some databases, names that differ in case are one.
     let attempt = Attempt::begin(app, source, &name.to_ascii_lowercase())?;
-    let lane = if attempt.charge.known { Lane::Known } else { Lane::Anybody };
-    let place = app.logins.hashing.line_up(lane).map_err(|_| attempt.given_up(busy()))?;
+    let place = app.logins.hashing.line_up(attempt.charge.known).map_err(|_| attempt.given_up(busy()))?;
     let user = match is_name(name) {
         // A local `Ann` must not hide the directory's `ann`.
         true if app.config.ldap.is_set() => app.db.user_named(name).await,

@@ -100,12 +100,6 @@ impl Routes {
         &self.operations
     }
 
-    #[cfg(test)]
-    pub fn table(&self) -> Vec<(Method, &str, Permission)> {
-        let operations = self.operations.iter().map(|it| (it.method.clone(), &*it.path, it.permission));
-        operations.chain(self.pages.iter().map(|(path, _)| (Method::GET, *path, Permission::Open))).collect()
-    }
-
     pub fn into_router(self, app: App) -> Router {
         let guarded = |handler: MethodRouter<App>, permission, recorder| {
             handler.route_layer(from_fn_with_state(Guard { app: app.clone(), permission, recorder }, guard))
@@ -133,5 +127,19 @@ impl From<Resource> for Needs {
 impl From<Permission> for Needs {
     fn from(permission: Permission) -> Self {
         Self(permission, permission)
+    }
+}
+
+#[cfg(test)]
+mod testing {
+    use super::*;
+
+    impl Routes {
+        pub fn table(&self) -> Vec<(Method, &str, Permission)> {
+            let operations = self.operations.iter().map(|it| (it.method.clone(), &*it.path, it.permission));
+            operations
+                .chain(self.pages.iter().map(|(path, _)| (Method::GET, *path, Permission::Open)))
+                .collect()
+        }
     }
 }

@@ -9,8 +9,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::response::{IntoResponse, Response};
+use d7y_chassis::Tasks;
 use d7y_chassis::quotas::Quotas;
-use d7y_chassis::{OnEnd, Tasks};
 use d7y_identity::{Stream, Web};
 use http::request::Parts;
 use http::{Request, StatusCode};
@@ -106,10 +106,9 @@ impl Server {
             let Some(place) = places.take(&remote.ip().into(), 1) else { continue };
             let server = self.clone();
             let guard = self.tasks.shutdown().drain_guard();
-            self.tasks.spawn("rest connection", OnEnd::Expected, async move {
+            self.tasks.detach("rest connection", async move {
                 server.connection(stream, remote).await;
                 drop((place, slot, guard));
-                Ok::<_, Infallible>(())
             });
         }
     }
@@ -163,7 +162,6 @@ impl Server {
         request.extensions_mut().insert(ConnectInfo(remote));
         match tokio::time::timeout(self.limits.request, self.router.clone().oneshot(request)).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(never)) => match never {},
             Err(_) => {
                 let problem = "the request timed out and may still take effect; check its result before you send it again";
                 ApiError::new(StatusCode::REQUEST_TIMEOUT, problem).into_response()
@@ -184,7 +182,7 @@ mod tests {
     use std::time::Instant;
 
     use axum::routing::{get, post};
-    use d7y_chassis::Shutdown;
+    use d7y_chassis::{OnEnd, Shutdown};
     use d7y_identity::{ClusterConfig, ClusterSecret, Component, Identity};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

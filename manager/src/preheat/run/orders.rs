@@ -8,25 +8,20 @@ use d7y_manager_db::DbError;
 use d7y_proto::scheduler as wire;
 
 use super::Run;
-use crate::manager::Manager;
+use crate::preheat::driver::Site;
 use crate::preheat::fleet::{self, View};
 use crate::preheat::order::is_removal;
-use crate::preheat::place::{self, Order, Schedulers, Unplaced};
+use crate::preheat::place::{self, Order, Unplaced};
 use crate::preheat::progress::{Bytes, Rate};
 
 impl Run {
     /// Passes the job to its connected peers in this cluster, and keeps their progress. Returns true if any has made some.
     /// A scheduler that fails or has just started is noted in `cluster`.
-    pub async fn place(
-        &mut self,
-        manager: &Manager,
-        schedulers: &Schedulers,
-        view: &View,
-        cluster: &mut Cluster,
-    ) -> Result<bool, DbError> {
+    pub async fn place(&mut self, site: &Site, view: &View, cluster: &mut Cluster) -> Result<bool, DbError> {
         if is_removal(&self.row) {
-            return self.remove(manager, schedulers, view, cluster.id).await;
+            return self.remove(site, view, cluster.id).await;
         }
+        let Site { manager, schedulers, .. } = site;
         let mut groups: BTreeMap<(&str, usize), Vec<String>> = BTreeMap::new();
         for ((_, peer), variants) in self.assigned.iter().filter(|((of, _), _)| *of == cluster.id) {
             for group in

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use d7y_manager_core::{PeerKey, Progress};
-use d7y_manager_db::{DbError, JobState, Placement, PlacementState, Selection};
+use d7y_manager_db::{DbError, JobState, Placement, PlacementState};
 use d7y_origin::image::{ImageName, Version};
 use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::answer::Delivery;
@@ -11,10 +11,11 @@ use d7y_proto::scheduler::answer::Delivery;
 use super::{Prepared, Run};
 use crate::manager::Manager;
 use crate::preheat::content::Variant;
+use crate::preheat::driver::Site;
 use crate::preheat::fleet::View;
 use crate::preheat::order::{NEWEST_JOBS, Terms, is_removal};
 use crate::preheat::ownership::Intent;
-use crate::preheat::place::{self, NO_ANSWER, Schedulers};
+use crate::preheat::place::{self, NO_ANSWER};
 
 /// By peer and task.
 type Rows = BTreeMap<PeerKey, BTreeMap<usize, Placement>>;
@@ -61,13 +62,8 @@ impl Run {
     }
 
     /// Returns true if any peer has answered.
-    pub(super) async fn remove(
-        &mut self,
-        manager: &Manager,
-        schedulers: &Schedulers,
-        view: &View,
-        cluster: i64,
-    ) -> Result<bool, DbError> {
+    pub(super) async fn remove(&mut self, site: &Site, view: &View, cluster: i64) -> Result<bool, DbError> {
+        let Site { manager, schedulers, .. } = site;
         let mut open: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for peer in self.assigned.keys().filter(|(of, _)| *of == cluster) {
             if let (Progress::Running(_), Some(scheduler)) =
@@ -125,7 +121,7 @@ impl Run {
         if self.terms.args.image().is_some_and(|image| matches!(image.version, Version::Digest(_))) {
             return Ok(claims);
         }
-        let (jobs, _) = manager.db.jobs(None, &Selection::page(1, NEWEST_JOBS)).await?;
+        let jobs = manager.db.last_jobs(NEWEST_JOBS).await?;
         let mut removed = Vec::from_iter(self.terms.args.url.split('#').next().map(str::to_owned));
         for job in jobs.iter().filter(|job| job.cluster_ids().contains(&cluster)) {
             let Some(Terms { args, resolution, keep_seconds, is_own_only, .. }) = Terms::of(job) else {
