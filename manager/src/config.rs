@@ -297,54 +297,45 @@ impl Validate for Config {
         faults.extend(origin_faults(&self.origin.faults()));
         faults.extend(self.ldap.faults());
         faults.extend(self.database.fault());
-        if d7y_origin::Hub::parse(&self.hub.endpoint).is_err() {
-            faults
-                .push(Fault::new("hub.endpoint", "must be an http or https URL without a login or a query"));
-        }
+        let mut require = |holds: bool, key: &'static str, problem: &str| {
+            faults.extend((!holds).then(|| Fault::new(key, problem)));
+        };
+        let is_hub = d7y_origin::Hub::parse(&self.hub.endpoint).is_ok();
+        require(is_hub, "hub.endpoint", "must be an http or https URL without a login or a query");
         let (least, most) = INTERVAL_LIMITS;
         let intervals =
             [("keepAlive.interval", self.keep_alive.interval), ("discovery.refresh", self.discovery.refresh)];
         for (key, interval) in intervals {
-            if !(least..=most).contains(&interval.get()) {
-                faults.push(Fault::new(key, format!("must be from {least:?} to {most:?}")));
-            }
+            let problem = format!("must be from {least:?} to {most:?}");
+            require((least..=most).contains(&interval.get()), key, &problem);
         }
-        if !(LIFE_LIMITS.0..=LIFE_LIMITS.1).contains(&self.hosts.certificate_life.get()) {
-            faults.push(Fault::new("hosts.certificateLife", "must be from 3s to 90d"));
-        }
-        if self.new_nodes.hold && self.new_nodes.taint.is_empty() {
-            faults.push(Fault::new("newNodes.hold", "needs newNodes.taint"));
-        }
+        let is_life = (LIFE_LIMITS.0..=LIFE_LIMITS.1).contains(&self.hosts.certificate_life.get());
+        require(is_life, "hosts.certificateLife", "must be from 3s to 90d");
+        let NewNodesConfig { hold, taint, .. } = &self.new_nodes;
+        require(!hold || !taint.is_empty(), "newNodes.hold", "needs newNodes.taint");
         let account = &self.hosts.kubernetes_service_account;
-        if !account.is_empty() && account.split('/').map(str::is_empty).ne([false, false]) {
-            faults.push(Fault::new("hosts.kubernetesServiceAccount", "must be NAMESPACE/NAME"));
-        }
+        let is_account = account.is_empty() || account.split('/').map(str::is_empty).eq([false, false]);
+        require(is_account, "hosts.kubernetesServiceAccount", "must be NAMESPACE/NAME");
         let (rest, grpc) = (("rest.listen", self.rest.listen), ("grpc.listen", self.grpc.listen));
         let metrics = ("metrics.listen", self.metrics.listen);
         for ((key, address), (user, taken)) in [(grpc, rest), (metrics, rest), (metrics, grpc)] {
-            if address == taken && address.port() != 0 {
-                faults.push(Fault::new(key, format!("{address} is already used by {user}")));
-            }
+            let is_free = address != taken || address.port() == 0;
+            require(is_free, key, &format!("{address} is already used by {user}"));
         }
-        if self.rest.certificate.as_os_str().is_empty() != self.rest.key.as_os_str().is_empty() {
-            faults.push(Fault::new(
-                "rest.certificate",
-                "must be set together with rest.key; set both or neither",
-            ));
-        }
+        let is_pair = self.rest.certificate.as_os_str().is_empty() == self.rest.key.as_os_str().is_empty();
+        require(is_pair, "rest.certificate", "must be set together with rest.key; set both or neither");
         let key = self.secrets.key.expose();
-        if !key.is_empty() && Vault::new(key).is_err() {
-            let problem = "must be 64 hex digits; generate them with `openssl rand -hex 32`";
-            faults.push(Fault::new("secrets.key", problem));
-        }
-        if !key.is_empty() && self.secrets.key_file.is_some() {
-            faults.push(Fault::new("secrets.keyFile", "conflicts with secrets.key; remove one of them"));
-        }
+        let is_key = key.is_empty() || Vault::new(key).is_ok();
+        require(is_key, "secrets.key", "must be 64 hex digits; generate them with `openssl rand -hex 32`");
+        let has_one_key = key.is_empty() || self.secrets.key_file.is_none();
+        require(has_one_key, "secrets.keyFile", "conflicts with secrets.key; remove one of them");
         let password = self.initial_root_password.expose();
-        if !password.is_empty() && password.chars().count() < MIN_PASSWORD_CHARS {
-            let problem = format!("must have at least {MIN_PASSWORD_CHARS} characters");
-            faults.push(Fault::new("initialRootPassword", problem));
-        }
+        let is_long = password.is_empty() || password.chars().count() >= MIN_PASSWORD_CHARS;
+        require(
+            is_long,
+            "initialRootPassword",
+            &format!("must have at least {MIN_PASSWORD_CHARS} characters"),
+        );
         faults
     }
 }

@@ -11,8 +11,7 @@ mod replicas;
 
 use std::time::Duration;
 
-use d7y_manager_db::entity::join_token;
-use d7y_manager_db::entity::token;
+use d7y_manager_db::entity::{join_token, token};
 use d7y_manager_db::{
     ANY_JOB, Database, DbError, JobState, Kind, Location, NewHost, NewJob, NewMember, PeerRole, Placement,
     PlacementState, RegistryLogin, SeenPeer, Timestamp, UserChange, UserRole, Vault,
