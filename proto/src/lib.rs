@@ -6,7 +6,6 @@ mod budget;
 mod codec;
 mod convert;
 pub mod gate;
-mod heartbeat;
 mod masked;
 mod observed;
 
@@ -41,10 +40,9 @@ mod d7y {
     pub mod scheduler {
         /// Peer and scheduler, scheduler and manager: `protos/scheduler.proto`.
         pub mod v1 {
-            pub use crate::heartbeat::Heartbeat;
             tonic::include_proto!("d7y.scheduler.v1");
 
-            /// The request header of a peer that holds a session with every scheduler.
+            /// The request header of a peer that holds a session with every scheduler. Schedulers of release 0.5.0 read it.
             pub const SEVERAL_SESSIONS_HEADER: &str = "d7y-several-sessions";
             /// The response header that identifies a scheduler's process.
             pub const INCARNATION_HEADER: &str = "d7y-scheduler-incarnation";

@@ -1,13 +1,10 @@
 //! Between the wire and the core: parsed once, here.
 
-use std::sync::Arc;
-
 use d7y_identity::Caller;
 use d7y_proto::scheduler as wire;
 use d7y_scheduler_core::{Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo};
-use d7y_types::{AddressError, Expenses, OriginBudget, PeerId, PeerIdError, Role, Sha256Digest, advertised};
+use d7y_types::{AddressError, PeerId, PeerIdError, Role, Sha256Digest, advertised};
 
-use crate::grant::Grant;
 use crate::topology;
 
 /// A message that breaks the contract.
@@ -119,29 +116,7 @@ fn hold_state(state: i32) -> Result<HoldState, WireError> {
     }
 }
 
-pub(crate) fn welcome(welcome: &wire::Welcome) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Welcome(welcome.clone()))
-}
-
-pub(crate) fn state(state: wire::SchedulerState) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::State(state))
-}
-
-pub(crate) fn quarantined(address: &str) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Quarantined(wire::Quarantined { address: address.to_owned() }))
-}
-
-pub(crate) fn budgets(budgets: &[OriginBudget]) -> wire::SchedulerMessage {
-    let budgets = budgets.iter().map(Into::into).collect();
-    outgoing(wire::scheduler_message::Message::Budgets(wire::OriginBudgets { budgets }))
-}
-
-pub(crate) fn budget_grant(host: &str, total: Expenses) -> wire::SchedulerMessage {
-    let grant = wire::BudgetGrant { host: host.to_owned(), total: Some(total.into()) };
-    outgoing(wire::scheduler_message::Message::BudgetGrant(grant))
-}
-
-pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {
+pub(crate) fn assignment(assignment: &Assignment) -> wire::Assignment {
     let holder = match &assignment.lease {
         Lease::Yourself(peer) | Lease::Peer(peer) => Some(parent(peer)),
         Lease::Unneeded | Lease::Nobody => None,
@@ -151,7 +126,7 @@ pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {
         IndexState::Known => (None, holder),
     };
     let ingest_yourself = ingester.is_some() && matches!(assignment.lease, Lease::Yourself(_));
-    outgoing(wire::scheduler_message::Message::Assignment(wire::Assignment {
+    wire::Assignment {
         task: assignment.task.0.to_vec(),
         parents: assignment.parents.iter().map(|peer| parent(peer)).collect(),
         ingester,
@@ -159,36 +134,7 @@ pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {
         fallback,
         former_ingester: assignment.former.as_deref().map(parent),
         zoning: assignment.zoning.as_ref().map(|zoning| Box::new(topology::zoning(zoning))),
-    }))
-}
-
-pub(crate) fn trace(image: &Sha256Digest, body: &Arc<[u8]>) -> wire::SchedulerMessage {
-    let trace = wire::Trace { image: image.0.to_vec(), body: body.to_vec() };
-    outgoing(wire::scheduler_message::Message::Trace(trace))
-}
-
-pub(crate) fn grant(grant: &Grant) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Grant(grant.to_wire()))
-}
-
-pub(crate) fn preheat(order: &wire::Preheat) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Preheat(order.clone()))
-}
-
-pub(crate) fn end_preheat(end: &wire::EndPreheat) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::EndPreheat(end.clone()))
-}
-
-pub(crate) fn query(query: &wire::Query) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Query(query.clone()))
-}
-
-pub(crate) fn inspect() -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Inspect(Default::default()))
-}
-
-pub(crate) fn holders(holders: &wire::TaskHolders) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Holders(holders.clone()))
+    }
 }
 
 pub(crate) fn parent(peer: &PeerInfo) -> wire::Parent {
@@ -197,8 +143,4 @@ pub(crate) fn parent(peer: &PeerInfo) -> wire::Parent {
         Role::Seed => wire::Role::Seed,
     };
     wire::Parent { peer_id: peer.id.to_string(), address: peer.address.clone(), role: role.into() }
-}
-
-fn outgoing(message: wire::scheduler_message::Message) -> wire::SchedulerMessage {
-    wire::SchedulerMessage { message: Some(message) }
 }

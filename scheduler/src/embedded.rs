@@ -2,10 +2,9 @@
 //!
 //! It serves only sessions. Such a cluster has no manager, so nothing places preheats or asks for views.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
-use d7y_chassis::tasks::Starting;
+use d7y_chassis::tasks::{self, Starting};
 use d7y_chassis::{OnEnd, Shutdown, Tasks};
 use d7y_identity::Identity;
 use d7y_proto::allowance::{Allowance, Long};
@@ -33,19 +32,14 @@ pub fn run_embedded<'a>(
         let closing = tasks.shutdown().closing();
         let hub = Arc::new(Hub::new(config.settle.get(), Metrics::default()));
         hub.set_embedded();
-        let sessions = Sessions::new(hub.clone(), tasks.clone(), config.heartbeat.interval.get());
-        sessions.set(config);
+        let sessions = Sessions::new(hub.clone(), tasks.clone(), config);
         let service = SchedulerServer::new(sessions).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let incoming = d7y_identity::incoming(listener, identity);
         let serving = server_builder(config)
             .add_service(Allowance::default().count(service, Long::Sessions))
             .serve_with_incoming_shutdown(incoming, closing.clone().cancelled_owned());
         tasks.spawn("session acceptor", OnEnd::Fatal, tasks.shutdown().under_way(serving));
-        let ticking = closing.clone();
-        tasks.spawn("ticker", OnEnd::Fatal, async move {
-            ticking.run_until_cancelled(tick(&hub)).await;
-            Ok::<_, Infallible>(())
-        });
+        tasks.run("ticker", OnEnd::Fatal, tasks::until(closing.clone(), tick(hub)));
         closing.run_until_cancelled(until).await;
         tasks.shutdown().begin("the embedded scheduler is no longer needed");
         Ok(tasks.finish().await?)

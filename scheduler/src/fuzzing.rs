@@ -24,8 +24,6 @@ pub fn preheat(request: PreheatRequest) {
     let mut preheats = Preheats::default();
     for time in [Duration::ZERO, Duration::from_secs(1)] {
         let Ok(wanted) = Wanted::parse(request.clone()) else { return };
-        let peers = wanted.peers.clone();
-        let _ = preheats.want(wanted, peers, time);
-        assert!(preheats.is_known(&request.job));
+        assert!(preheats.want(wanted.order, wanted.peers, time).is_ok());
     }
 }

@@ -13,7 +13,7 @@ use d7y_scheduler_core::{
     Action, Budgets, Event, Granted, Grievance, PeerInfo, Refusal, Scheduler, Settings,
 };
 use d7y_types::{EACH_REPOSITORY, OriginBudget, PeerId, Role, Sha256Digest};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -39,7 +39,7 @@ pub(crate) struct Hub {
     pub metrics: Metrics,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     core: Scheduler,
     preheats: Preheats,
@@ -77,21 +77,7 @@ pub(crate) struct Member {
 
 impl Hub {
     pub fn new(settle: Duration, metrics: Metrics) -> Self {
-        let core = Scheduler::new(Settings { settle });
-        let preheats = Preheats::default();
-        let (budgets, readiness, of_nodes, of_seeds) = Default::default();
-        let state = State {
-            core,
-            preheats,
-            budgets,
-            readiness,
-            crowd: 0,
-            sessions: HashMap::new(),
-            next_session: 0,
-            next_query: 0,
-            of_nodes,
-            of_seeds,
-        };
+        let state = State { core: Scheduler::new(Settings { settle }), ..State::default() };
         let incarnation = format!("{:016x}", rand::random::<u64>());
         let started = Instant::now();
         Self {
@@ -176,30 +162,24 @@ impl Hub {
 
     /// Takes in what a member says, unless it has a newer session.
     pub fn apply(&self, member: &Member, event: Event) {
-        let mut state = self.state.lock();
-        if state.is_current(member) {
-            self.carry_out(&mut state, event);
-        }
+        let Some(mut state) = self.state_for(member) else { return };
+        self.carry_out(&mut state, event);
     }
 
     /// Takes in a member's complaint about a task of another scheduler, unless it has a newer session.
     pub fn relayed_complaint(&self, member: &Member, address: &str, grievance: Grievance) {
-        let mut state = self.state.lock();
-        if state.is_current(member) {
-            let actions = state.core.hear_relayed(&member.peer, address, grievance, self.started.elapsed());
-            self.execute(&state, actions);
-        }
+        let Some(mut state) = self.state_for(member) else { return };
+        let actions = state.core.hear_relayed(&member.peer, address, grievance, self.started.elapsed());
+        self.execute(&state, actions);
     }
 
     pub fn leave(&self, member: &Member) {
-        let mut state = self.state.lock();
-        if state.is_current(member) {
-            state.sessions.remove(&member.peer);
-            self.carry_out(&mut state, Event::PeerGone { peer: member.peer.clone() });
-            state.crowd += 1;
-            state.preheats.gone(&member.peer);
-            state.budgets.gone(&member.peer);
-        }
+        let Some(mut state) = self.state_for(member) else { return };
+        state.sessions.remove(&member.peer);
+        self.carry_out(&mut state, Event::PeerGone { peer: member.peer.clone() });
+        state.crowd += 1;
+        state.preheats.gone(&member.peer);
+        state.budgets.gone(&member.peer);
     }
 
     pub fn tick(&self) {
@@ -230,11 +210,9 @@ impl Hub {
 
     /// Takes in what a member waits for at an origin, unless it has a newer session.
     pub fn budget_demand(&self, member: &Member, said: &wire::BudgetDemand) {
-        let mut state = self.state.lock();
-        if state.is_current(member) {
-            let grants = state.budgets.demand(&member.peer, &said.host, said.into(), self.started.elapsed());
-            state.tell_budget_grants(grants);
-        }
+        let Some(mut state) = self.state_for(member) else { return };
+        let grants = state.budgets.demand(&member.peer, &said.host, said.into(), self.started.elapsed());
+        state.tell_budget_grants(grants);
     }
 
     /// Everybody who is connected, unless nobody came or went since `crowd`; and what to ask with next time.
@@ -309,9 +287,15 @@ impl Hub {
             .push(Outgoing::Holders(Arc::new(wire::TaskHolders { settling: self.is_settling(), ..holders })));
     }
 
-    /// Chooses nobody for a preheat until all have had their time to come back.
+    /// Reports that the scheduler is settling, until all peers have had their time to come back.
     pub fn gather_anew(&self) {
         *self.gathering_since.lock() = Instant::now();
+    }
+
+    /// Locks the state, unless the member has a newer session.
+    fn state_for(&self, member: &Member) -> Option<MutexGuard<'_, State>> {
+        let state = self.state.lock();
+        state.sessions.get(&member.peer).is_some_and(|it| it.number == member.number).then_some(state)
     }
 
     fn is_settling(&self) -> bool {
@@ -351,6 +335,13 @@ impl Hub {
 }
 
 impl State {
+    /// Queues a message for a peer, if it is connected.
+    fn tell(&self, peer: &PeerId, message: Outgoing) {
+        if let Some(session) = self.sessions.get(peer) {
+            session.outbox.push(message);
+        }
+    }
+
     fn publish_readiness(&mut self, now: Duration) {
         if let Some(state) = self.readiness.publish(now) {
             self.sessions.values().for_each(|session| session.outbox.push(Outgoing::State(state)));
@@ -360,8 +351,8 @@ impl State {
     /// The reporters relay it. Other schedulers cannot detect a false claim about a task of this one by themselves.
     fn tell_quarantine(&self, liar: &PeerId, reporters: [&PeerId; 2]) {
         let Some(liar) = self.sessions.get(liar) else { return };
-        for session in reporters.into_iter().filter_map(|peer| self.sessions.get(peer)) {
-            session.outbox.push(Outgoing::Quarantined { address: liar.address.clone() });
+        for peer in reporters {
+            self.tell(peer, Outgoing::Quarantined { address: liar.address.clone() });
         }
     }
 
@@ -383,9 +374,7 @@ impl State {
 
     fn tell_budget_grants(&self, grants: Vec<Granted>) {
         for Granted { to, host, total } in grants {
-            if let Some(session) = self.sessions.get(&to) {
-                session.outbox.push(Outgoing::BudgetGrant { host, total });
-            }
+            self.tell(&to, Outgoing::BudgetGrant { host, total });
         }
     }
 
@@ -394,10 +383,6 @@ impl State {
             .get_mut(&member.peer)
             .filter(|session| session.number == member.number)
             .map(|session| &mut session.observed)
-    }
-
-    fn is_current(&self, member: &Member) -> bool {
-        self.sessions.get(&member.peer).is_some_and(|session| session.number == member.number)
     }
 
     /// A peer that says what no peer may say is faulty and its session ends. One that meets a limit on tasks still

@@ -29,14 +29,13 @@ mod session;
 mod status;
 mod topology;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::spans::{SpanCounts, Spans};
-use d7y_chassis::tasks::Starting;
+use d7y_chassis::tasks::{Starting, until};
 use d7y_chassis::{Daemon, DaemonName, Health, OnEnd, Reloads, Tasks};
 use d7y_identity::Component;
 use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
@@ -106,8 +105,7 @@ async fn run_with(
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], Arc::new(registry), Health::new());
 
     let hub = Arc::new(Hub::new(config.settle.get(), metrics));
-    let sessions = Sessions::new(hub.clone(), tasks.clone(), config.heartbeat.interval.get());
-    sessions.set(&config);
+    let sessions = Sessions::new(hub.clone(), tasks.clone(), &config);
     let service = SchedulerServer::new(sessions.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let incoming = d7y_identity::incoming(server, identity.clone());
     let closing = tasks.shutdown().closing();
@@ -131,15 +129,8 @@ async fn run_with(
     if let Some(reloads) = reloads {
         take_over(reloads, sessions, tasks);
     }
-    let watching = closing.clone();
-    tasks.spawn("cluster secret", OnEnd::Fatal, async move {
-        watching.run_until_cancelled(identity.watch()).await;
-        Ok::<_, Infallible>(())
-    });
-    tasks.spawn("ticker", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(tick(&hub)).await;
-        Ok::<_, Infallible>(())
-    });
+    tasks.run("cluster secret", OnEnd::Fatal, until(closing.clone(), identity.watch()));
+    tasks.run("ticker", OnEnd::Fatal, until(closing, tick(hub)));
     tracing::info!(server = %server_address, metrics = %metrics_address, "listening");
     Ok(Addresses { server: server_address, metrics: metrics_address })
 }
@@ -155,11 +146,10 @@ fn server_builder(config: &Config) -> Server {
 /// Takes budgets and switch over whenever the configuration is read again.
 fn take_over(mut reloads: Reloads<Config>, sessions: Sessions, tasks: &Tasks) {
     let closing = tasks.shutdown().closing();
-    tasks.spawn("reloads", OnEnd::Expected, async move {
+    tasks.detach("reloads", async move {
         while let Some(Ok(())) = closing.run_until_cancelled(reloads.changed()).await {
             sessions.set(&reloads.borrow_and_update());
         }
-        Ok::<_, Infallible>(())
     });
 }
 
@@ -172,7 +162,7 @@ async fn open(
     Ok((listener, bound))
 }
 
-async fn tick(hub: &Hub) {
+async fn tick(hub: Arc<Hub>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -1,11 +1,11 @@
 //! How the manager knows of this scheduler and its peers.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
 use d7y_chassis::obstacle::Obstacle;
+use d7y_chassis::tasks::until;
 use d7y_chassis::{OnEnd, Reloads, Tasks};
 use d7y_identity::{Component, Identity};
 use d7y_manager_client::{Asking, Crowd, Discovered, Member};
@@ -40,11 +40,7 @@ pub(crate) fn keep_alive(
     };
     let member = Member { register, crowd: Sessions { hub: hub.clone(), said: None } };
     let staying = d7y_manager_client::keep_alive(config.manager.clone(), identity, member);
-    let closing = tasks.shutdown().closing();
-    tasks.spawn("manager", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(staying).await;
-        Ok::<_, Infallible>(())
-    });
+    tasks.run("manager", OnEnd::Fatal, until(tasks.shutdown().closing(), staying));
 }
 
 /// What this scheduler shows to its peers and its manager.
@@ -70,22 +66,15 @@ pub(crate) fn discover(
         ..Asking::new(&config.manager, &identity, crate::DAEMON.version)
     };
     let (known, discovered) = watch::channel(Discovered::default());
-    let closing = tasks.shutdown().closing();
-    tasks.spawn("discovery", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(d7y_manager_client::discover(asking, known)).await;
-        Ok::<_, Infallible>(())
-    });
+    let discovering = d7y_manager_client::discover(asking, known);
+    tasks.run("discovery", OnEnd::Fatal, until(tasks.shutdown().closing(), discovering));
     Some(discovered)
 }
 
 /// Has the manager's settings taken over.
 pub(crate) fn follow(discovered: watch::Receiver<Discovered>, tasks: &Tasks, reloads: &Reloads<Config>) {
     let following = d7y_manager_client::settings(discovered, reloads.manager());
-    let closing = tasks.shutdown().closing();
-    tasks.spawn("managed settings", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(following).await;
-        Ok::<_, Infallible>(())
-    });
+    tasks.run("managed settings", OnEnd::Fatal, until(tasks.shutdown().closing(), following));
 }
 
 struct Sessions {

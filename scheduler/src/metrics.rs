@@ -201,18 +201,7 @@ impl Metrics {
         match message {
             Outgoing::Assignment(_) => self.assignments.inc(),
             Outgoing::Trace { .. } => self.traces_sent.inc(),
-            Outgoing::Welcome(_)
-            | Outgoing::State(_)
-            | Outgoing::Quarantined { .. }
-            | Outgoing::Inspect
-            | Outgoing::Measure(_)
-            | Outgoing::Budgets(_)
-            | Outgoing::BudgetGrant { .. }
-            | Outgoing::Holders(_)
-            | Outgoing::Grant(_)
-            | Outgoing::Preheat(_)
-            | Outgoing::Query(_)
-            | Outgoing::EndPreheat(_) => 0,
+            _ => 0,
         };
     }
 

@@ -4,8 +4,10 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_proto::scheduler::scheduler_message::Message;
 use d7y_proto::scheduler::{
-    EndPreheat, Preheat, Query, SchedulerMessage, SchedulerState, TaskHolders, Welcome,
+    BudgetGrant, EndPreheat, OriginBudgets, Preheat, Quarantined, Query, SchedulerMessage, SchedulerState,
+    TaskHolders, Trace, Welcome,
 };
 use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER, PeerInfo};
 use d7y_types::{Expenses, OriginBudget, Sha256Digest};
@@ -50,7 +52,7 @@ enum Key {
     Task(Sha256Digest),
     Image(Sha256Digest),
     /// Registry and repository.
-    Grant(String, String, Vec<u8>),
+    Grant((String, String, Vec<u8>)),
     Job(String),
     Query(u64),
     Holders(Vec<u8>),
@@ -97,33 +99,37 @@ impl Outgoing {
             }
             Self::Assignment(assignment) => Key::Task(assignment.task),
             Self::Trace { image, .. } => Key::Image(*image),
-            Self::Grant(grant) => {
-                let (registry, repository, of_manager) = grant.place();
-                Key::Grant(registry, repository, of_manager)
-            }
+            Self::Grant(grant) => Key::Grant(grant.place()),
             Self::Preheat(order) => Key::Job(order.job.clone()),
             Self::EndPreheat(end) => Key::Job(end.job.clone()),
             Self::Query(query) => Key::Query(query.id),
         }
     }
 
-    fn encode(&self) -> SchedulerMessage {
-        match self {
-            Self::Welcome(welcome) => convert::welcome(welcome),
-            Self::State(state) => convert::state(*state),
-            Self::Quarantined { address } => convert::quarantined(address),
-            Self::Assignment(assignment) => convert::assignment(assignment),
-            Self::Trace { image, body } => convert::trace(image, body),
-            Self::Grant(grant) => convert::grant(grant),
-            Self::Inspect => convert::inspect(),
-            Self::Measure(targets) => crate::topology::measure(targets),
-            Self::Budgets(budgets) => convert::budgets(budgets),
-            Self::BudgetGrant { host, total } => convert::budget_grant(host, *total),
-            Self::Holders(holders) => convert::holders(holders),
-            Self::Preheat(order) => convert::preheat(order),
-            Self::EndPreheat(end) => convert::end_preheat(end),
-            Self::Query(query) => convert::query(query),
-        }
+    fn encode(self) -> SchedulerMessage {
+        let message = match self {
+            Self::Welcome(welcome) => Message::Welcome(welcome),
+            Self::State(state) => Message::State(state),
+            Self::Quarantined { address } => Message::Quarantined(Quarantined { address }),
+            Self::Assignment(assignment) => Message::Assignment(convert::assignment(&assignment)),
+            Self::Trace { image, body } => {
+                Message::Trace(Trace { image: image.0.to_vec(), body: body.to_vec() })
+            }
+            Self::Grant(grant) => Message::Grant(grant.to_wire()),
+            Self::Inspect => Message::Inspect(Default::default()),
+            Self::Measure(targets) => Message::Measure(crate::topology::measure(&targets)),
+            Self::Budgets(budgets) => {
+                Message::Budgets(OriginBudgets { budgets: budgets.iter().map(Into::into).collect() })
+            }
+            Self::BudgetGrant { host, total } => {
+                Message::BudgetGrant(BudgetGrant { host, total: Some(total.into()) })
+            }
+            Self::Holders(holders) => Message::Holders(Arc::unwrap_or_clone(holders)),
+            Self::Preheat(order) => Message::Preheat(Arc::unwrap_or_clone(order)),
+            Self::EndPreheat(end) => Message::EndPreheat(end),
+            Self::Query(query) => Message::Query(Arc::unwrap_or_clone(query)),
+        };
+        SchedulerMessage { message: Some(message) }
     }
 }
 
@@ -182,8 +188,7 @@ impl Outbox {
     /// Waits for the next message; only one reader may.
     pub async fn next(&self) -> Next {
         loop {
-            let taken = self.take();
-            match taken {
+            match self.take() {
                 Some(next) => return next,
                 None => self.ready.notified().await,
             }

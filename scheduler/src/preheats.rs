@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_proto::scheduler as wire;
-use d7y_types::{FileRef, PeerId, Sha256Digest};
+use d7y_types::{FileRef, PeerId};
 
 use crate::grant::Grant;
 
@@ -28,7 +28,7 @@ pub(crate) struct Preheats {
     version: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Job {
     order: Arc<wire::Preheat>,
     peers: BTreeMap<PeerId, Vec<Entry>>,
@@ -39,11 +39,8 @@ struct Job {
 /// How far one layer is on one peer.
 #[derive(Debug, Clone)]
 struct Entry {
-    state: wire::PreheatState,
-    bytes_done: u64,
-    bytes_total: u64,
-    error: String,
-    pinned: bool,
+    /// Its peer and layer are filled in only for a report.
+    progress: wire::LayerProgress,
     /// When it last changed.
     version: u64,
 }
@@ -62,13 +59,10 @@ pub(crate) enum PreheatError {
 /// A request that was read.
 #[derive(Debug)]
 pub(crate) struct Wanted {
-    pub image: Sha256Digest,
-    pub scope: d7y_scheduler_core::PreheatScope,
-    /// Chosen earlier; empty when they are to be chosen now.
     pub peers: Vec<PeerId>,
     /// Opens the layers.
     pub grant: Option<Grant>,
-    order: wire::Preheat,
+    pub order: wire::Preheat,
 }
 
 /// Something for peers to hear.
@@ -76,20 +70,10 @@ pub(crate) type Order = (PeerId, Arc<wire::Preheat>);
 
 impl Wanted {
     pub fn parse(request: wire::PreheatRequest) -> Result<Self, PreheatError> {
-        use d7y_scheduler_core::PreheatScope;
         let malformed = PreheatError::Malformed;
-        let scope = match (request.scope(), request.percent) {
-            (wire::Scope::SingleSeed, _) => PreheatScope::SingleSeed,
-            (wire::Scope::AllSeeds, _) => PreheatScope::AllSeeds,
-            (wire::Scope::AllPeers, _) => PreheatScope::AllPeers,
-            (wire::Scope::Share, percent @ 1..=100) => PreheatScope::Share(percent),
-            _ => return Err(malformed("scope")),
-        };
         if request.job.is_empty() || request.job.len() > MAX_JOB_BYTES {
             return Err(malformed("job"));
         }
-        let digest = |raw: &[u8]| raw.try_into().map(Sha256Digest);
-        let image = digest(&request.image).map_err(|_| malformed("image"))?;
         let sound = |layer: &d7y_proto::local::Layer| d7y_proto::layer_from_wire(layer.clone()).is_ok();
         if request.layers.len() > MAX_LAYERS || !request.layers.iter().all(sound) {
             return Err(malformed("layers"));
@@ -112,51 +96,34 @@ impl Wanted {
             wants_blobs: request.wants_blobs,
             documents_handle: request.documents_handle,
         };
-        Ok(Self { image, scope, peers, grant, order })
-    }
-
-    pub fn job(&self) -> &str {
-        &self.order.job
+        Ok(Self { peers, grant, order })
     }
 }
 
 impl Preheats {
-    pub fn is_known(&self, job: &str) -> bool {
-        self.jobs.contains_key(job)
-    }
-
     /// The manager wants this, maybe not for the first time. Returns what peers have to be told for the first time.
     pub fn want(
         &mut self,
-        wanted: Wanted,
-        peers: Vec<PeerId>,
+        order: wire::Preheat,
+        mut peers: Vec<PeerId>,
         now: Duration,
     ) -> Result<Vec<Order>, PreheatError> {
-        if let Some(job) = self.jobs.get_mut(wanted.job()) {
-            job.asked_at = now;
-            // They come from another scheduler.
-            let added: Vec<_> = peers.into_iter().filter(|peer| !job.peers.contains_key(peer)).collect();
-            if !added.is_empty() {
-                self.version += 1;
-            }
-            let entries = vec![Entry::waiting(self.version); tasks(&job.order)];
-            job.peers.extend(added.iter().map(|peer| (peer.clone(), entries.clone())));
-            return Ok(added.into_iter().map(|peer| (peer, job.order.clone())).collect());
-        }
-        if self.jobs.len() >= MAX_JOBS {
+        let (is_new, layers) = (!self.jobs.contains_key(&order.job), tasks(&order));
+        if is_new && self.jobs.len() >= MAX_JOBS {
             return Err(PreheatError::TooMany);
         }
-        let (peers_wanted, layers) = (peers.len(), tasks(&wanted.order));
-        if peers_wanted.saturating_mul(layers) > MAX_PLACEMENTS {
-            return Err(PreheatError::TooLarge { peers: peers_wanted, layers });
+        if is_new && peers.len().saturating_mul(layers) > MAX_PLACEMENTS {
+            return Err(PreheatError::TooLarge { peers: peers.len(), layers });
         }
-        self.version += 1;
-        let entries = vec![Entry::waiting(self.version); tasks(&wanted.order)];
-        let order = Arc::new(wanted.order);
-        let orders = peers.iter().map(|peer| (peer.clone(), order.clone())).collect();
-        let peers = peers.into_iter().map(|peer| (peer, entries.clone())).collect();
-        self.jobs.insert(order.job.clone(), Job { order, peers, grant: None, asked_at: now });
-        Ok(orders)
+        let job = self.jobs.entry(order.job.clone());
+        let job = job.or_insert_with(|| Job { order: Arc::new(order), ..Job::default() });
+        job.asked_at = now;
+        // A running job gains the peers that come from another scheduler.
+        peers.retain(|peer| !job.peers.contains_key(peer));
+        self.version += u64::from(!peers.is_empty());
+        let entries = vec![Entry::waiting(0, self.version); tasks(&job.order)];
+        job.peers.extend(peers.iter().map(|peer| (peer.clone(), entries.clone())));
+        Ok(peers.into_iter().map(|peer| (peer, job.order.clone())).collect())
     }
 
     /// Takes what opens a job's layers; returns it, and who is at the job, when it is another one than before.
@@ -187,7 +154,7 @@ impl Preheats {
         let entries = job.peers.get_mut(peer)?;
         self.version += 1;
         for entry in entries {
-            *entry = Entry { bytes_total: entry.bytes_total, ..Entry::waiting(self.version) };
+            *entry = Entry::waiting(entry.progress.bytes_total, self.version);
         }
         Some(job.order.clone())
     }
@@ -198,14 +165,10 @@ impl Preheats {
         let entries = self.jobs.get_mut(&said.job).and_then(|job| job.peers.get_mut(peer));
         let Some(entry) = entries.and_then(|all| all.get_mut(progress.layer as usize)) else { return };
         self.version += 1;
-        *entry = Entry {
-            state: progress.state(),
-            bytes_done: progress.bytes_done,
-            bytes_total: progress.bytes_total,
-            error: progress.error.chars().take(MAX_ERROR_CHARS).collect(),
-            pinned: progress.pinned,
-            version: self.version,
-        };
+        let (state, error) =
+            (progress.state().into(), progress.error.chars().take(MAX_ERROR_CHARS).collect());
+        let progress = wire::LayerProgress { peer: String::new(), state, error, ..progress };
+        *entry = Entry { progress, version: self.version };
     }
 
     /// Nothing is known about the store of a peer that has disconnected, so its finished layers wait for it too.
@@ -213,8 +176,8 @@ impl Preheats {
         for job in self.jobs.values_mut() {
             for entry in job.peers.get_mut(peer).into_iter().flatten() {
                 self.version += 1;
-                entry.state = wire::PreheatState::Waiting;
-                entry.error = "the peer is not connected; start d7y-peer there again".to_owned();
+                entry.progress.set_state(wire::PreheatState::Waiting);
+                entry.progress.error = "the peer is not connected; start d7y-peer there again".to_owned();
                 entry.version = self.version;
             }
         }
@@ -225,15 +188,7 @@ impl Preheats {
         let Some(job) = self.jobs.get(job) else { return wire::PreheatReport::default() };
         let changed = job.peers.iter().flat_map(|(peer, entries)| {
             (0..).zip(entries).filter(|(_, entry)| entry.version > since).map(|(layer, entry)| {
-                wire::LayerProgress {
-                    peer: peer.to_string(),
-                    layer,
-                    state: entry.state.into(),
-                    bytes_done: entry.bytes_done,
-                    bytes_total: entry.bytes_total,
-                    error: entry.error.clone(),
-                    pinned: entry.pinned,
-                }
+                wire::LayerProgress { peer: peer.to_string(), layer, ..entry.progress.clone() }
             })
         });
         wire::PreheatReport {
@@ -260,10 +215,8 @@ impl Preheats {
 
     /// Forgets what nobody has asked for in a long time; returns the jobs and who was at them.
     pub fn expire(&mut self, now: Duration) -> Vec<(String, Vec<PeerId>)> {
-        let old = |job: &Job| now.saturating_sub(job.asked_at) > FORGET_AFTER;
-        let old: Vec<_> =
-            self.jobs.iter().filter(|(_, job)| old(job)).map(|(name, _)| name.clone()).collect();
-        old.into_iter().map(|name| (name.clone(), self.end(&name))).collect()
+        let old = self.jobs.extract_if(|_, job| now.saturating_sub(job.asked_at) > FORGET_AFTER);
+        old.map(|(name, job)| (name, job.peers.into_keys().collect())).collect()
     }
 }
 
@@ -272,9 +225,9 @@ fn tasks(order: &wire::Preheat) -> usize {
 }
 
 impl Entry {
-    fn waiting(version: u64) -> Self {
-        let state = wire::PreheatState::Waiting;
-        Self { state, bytes_done: 0, bytes_total: 0, error: String::new(), pinned: false, version }
+    fn waiting(bytes_total: u64, version: u64) -> Self {
+        let state = wire::PreheatState::Waiting.into();
+        Self { progress: wire::LayerProgress { state, bytes_total, ..Default::default() }, version }
     }
 }
 
@@ -294,9 +247,7 @@ mod tests {
         };
         wire::PreheatRequest {
             job: "1.2".into(),
-            image: vec![0; 32],
             layers: vec![layer.clone(), layer],
-            scope: wire::Scope::AllPeers.into(),
             ..wire::PreheatRequest::default()
         }
     }
@@ -313,12 +264,9 @@ mod tests {
     #[test]
     fn malformed_requests_are_refused() {
         type Break = fn(&mut wire::PreheatRequest);
-        let table: [(Break, &str); 6] = [
+        let table: [(Break, &str); 3] = [
             (|request| request.job.clear(), "job"),
-            (|request| request.image.clear(), "image"),
             (|request| request.layers[0].registry.clear(), "layers"),
-            (|request| request.scope = 9, "scope"),
-            (|request| request.scope = wire::Scope::Share.into(), "scope"),
             (|request| request.peers.push(String::new()), "peers"),
         ];
         for (break_it, expected) in table {
@@ -332,7 +280,7 @@ mod tests {
     fn one_request_does_not_take_all_memory() {
         let peers = |count: usize| (0..count).map(|n| peer(&n.to_string())).collect::<Vec<_>>();
         let want = |count| {
-            let wanted = Wanted::parse(request()).unwrap();
+            let wanted = Wanted::parse(request()).unwrap().order;
             Preheats::default().want(wanted, peers(count), Duration::ZERO).map(|orders| orders.len())
         };
         assert_eq!(want(1000), Ok(1000));
@@ -345,7 +293,7 @@ mod tests {
         use wire::PreheatState::{Done, Fetching, Waiting};
         let (mut preheats, now) = (Preheats::default(), Duration::ZERO);
         let want = |preheats: &mut Preheats, now| {
-            let wanted = Wanted::parse(request()).unwrap();
+            let wanted = Wanted::parse(request()).unwrap().order;
             preheats.want(wanted, vec![peer("a"), peer("b")], now).unwrap()
         };
         assert_eq!(want(&mut preheats, now).len(), 2);
@@ -373,7 +321,7 @@ mod tests {
 
         let before = preheats.report("1.2", 0).version;
         let more = vec![peer("a"), peer("c")];
-        let orders = preheats.want(Wanted::parse(request()).unwrap(), more, now).unwrap();
+        let orders = preheats.want(Wanted::parse(request()).unwrap().order, more, now).unwrap();
         assert_eq!(orders.len(), 1, "who came from another scheduler is told");
         let report = preheats.report("1.2", before);
         let changed: Vec<_> = report.changed.iter().map(|one| (one.peer.as_str(), one.state())).collect();
@@ -383,12 +331,12 @@ mod tests {
     #[test]
     fn what_nobody_asks_for_is_forgotten() {
         let mut preheats = Preheats::default();
-        let wanted = || Wanted::parse(request()).unwrap();
+        let wanted = || Wanted::parse(request()).unwrap().order;
         preheats.want(wanted(), vec![peer("a")], Duration::ZERO).unwrap();
         preheats.want(wanted(), vec![peer("a")], FORGET_AFTER).unwrap();
         assert!(preheats.expire(FORGET_AFTER * 2).is_empty(), "asked for again");
         let expired = preheats.expire(FORGET_AFTER * 2 + Duration::from_millis(1));
         assert_eq!(expired, [("1.2".to_owned(), vec![peer("a")])]);
-        assert!(!preheats.is_known("1.2"));
+        assert!(!preheats.jobs.contains_key("1.2"));
     }
 }

@@ -1,11 +1,10 @@
 //! One peer's session, from its announcement to its end.
 
-use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::{DrainGuard, OnEnd, Tasks};
+use d7y_chassis::{DrainGuard, Tasks};
 use d7y_identity::{Caller, Component};
 use d7y_proto::scheduler::peer_message::Message;
 use d7y_proto::scheduler::{INCARNATION_HEADER, PeerMessage, SchedulerMessage, Welcome, scheduler_server};
@@ -39,10 +38,10 @@ pub(crate) struct Sessions {
     hub: Arc<Hub>,
     tasks: Tasks,
     heartbeat: Duration,
-    /// The name by which peers rank this scheduler. The first configuration sets it.
-    name: Arc<OnceLock<String>>,
-    /// Its cluster at the manager, if it has one. The first configuration sets it.
-    cluster: Arc<OnceLock<Option<String>>>,
+    /// The name by which peers rank this scheduler.
+    name: String,
+    /// Its cluster at the manager, if it has one.
+    cluster: Option<String>,
     unannounced: Arc<Semaphore>,
     /// The switch `schedule`.
     schedules: watch::Sender<bool>,
@@ -67,11 +66,7 @@ impl scheduler_server::Scheduler for Sessions {
         let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
         let outbox = Arc::new(Outbox::default());
         let arrival = Arrival { inbound: request.into_inner(), caller, newcomer, outbox: outbox.clone() };
-        let sessions = self.clone();
-        self.tasks.spawn("session", OnEnd::Expected, async move {
-            sessions.attend(arrival).await;
-            Ok::<_, Infallible>(())
-        });
+        self.tasks.detach("session", self.clone().attend(arrival));
         let mut response = Response::new(outbound(outbox, self.tasks.shutdown().drain_guard()));
         let incarnation = self.hub.incarnation().parse().expect("hex digits are a valid header value");
         response.metadata_mut().insert(INCARNATION_HEADER, incarnation);
@@ -87,18 +82,20 @@ struct Arrival {
 }
 
 impl Sessions {
-    pub fn new(hub: Arc<Hub>, tasks: Tasks, heartbeat: Duration) -> Self {
+    pub fn new(hub: Arc<Hub>, tasks: Tasks, config: &Config) -> Self {
+        let name = config.name_or_host_name().unwrap_or_else(|_| hub.incarnation().to_owned());
+        let cluster =
+            if config.manager.cluster.is_empty() { DEFAULT_CLUSTER } else { &config.manager.cluster };
+        let cluster = config.manager.is_set().then(|| cluster.to_owned());
         let (unannounced, schedules) = (Arc::new(Semaphore::new(MAX_UNANNOUNCED)), watch::Sender::new(true));
-        Self { hub, tasks, heartbeat, name: Arc::default(), cluster: Arc::default(), unannounced, schedules }
+        let heartbeat = config.heartbeat.interval.get();
+        let sessions = Self { hub, tasks, heartbeat, name, cluster, unannounced, schedules };
+        sessions.set(config);
+        sessions
     }
 
     /// Takes over the keys that can change while the scheduler runs.
     pub fn set(&self, config: &Config) {
-        self.name
-            .get_or_init(|| config.name_or_host_name().unwrap_or_else(|_| self.hub.incarnation().to_owned()));
-        let cluster =
-            Some(config.manager.cluster.as_str()).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_CLUSTER);
-        self.cluster.get_or_init(|| config.manager.is_set().then(|| cluster.to_owned()));
         self.hub.set_join_delay(config.join_delay.get());
         self.hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
         if config.schedule && !*self.schedules.borrow() {
@@ -160,15 +157,14 @@ impl Sessions {
         if !arrival.caller.may_be_named(info.id.as_str()) {
             return Err(SessionEnd::OtherName);
         }
-        if self.cluster.get().and_then(Option::as_ref).is_some_and(|own| !arrival.caller.may_join(own)) {
+        if self.cluster.as_ref().is_some_and(|own| !arrival.caller.may_join(own)) {
             return Err(SessionEnd::OtherCluster);
         }
         let (id, role, address) = (info.id.clone(), info.role, info.address.clone());
         let heartbeat_interval_ms = u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX);
         let member = self.hub.join(info, incarnation.clone(), &arrival.outbox)?;
         // It has opened nothing yet: nothing was queued before this.
-        let name = self.name.get().cloned().unwrap_or_default();
-        arrival.outbox.push(Outgoing::Welcome(Welcome { heartbeat_interval_ms, name }));
+        arrival.outbox.push(Outgoing::Welcome(Welcome { heartbeat_interval_ms, name: self.name.clone() }));
         if let Some(location) = location {
             self.hub.apply(&member, crate::topology::located(id.clone(), location));
         }

@@ -23,11 +23,10 @@ pub(crate) fn measured(peer: PeerId, said: wire::RoundTrips) -> Event {
     Event::Measured { peer, round_trips }
 }
 
-pub(crate) fn measure(targets: &[Arc<PeerInfo>]) -> wire::SchedulerMessage {
+pub(crate) fn measure(targets: &[Arc<PeerInfo>]) -> wire::Measure {
     let target =
         |peer: &Arc<PeerInfo>| wire::Target { peer_id: peer.id.to_string(), address: peer.address.clone() };
-    let measure = wire::Measure { targets: targets.iter().map(target).collect() };
-    wire::SchedulerMessage { message: Some(wire::scheduler_message::Message::Measure(measure)) }
+    wire::Measure { targets: targets.iter().map(target).collect() }
 }
 
 pub(crate) fn zoning(zoning: &Zoning) -> wire::Zoning {

@@ -22,7 +22,6 @@ mod event;
 mod handover;
 mod holders;
 mod peers;
-mod preheat;
 mod quarantine;
 mod scheduler;
 mod sickness;
@@ -36,7 +35,6 @@ pub use budgets::{BudgetUse, Budgets, Granted};
 pub use event::{
     Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Refusal, Zoning,
 };
-pub use preheat::PreheatScope;
 pub use scheduler::{Scheduler, Settings, Stats};
 pub use topology::ZoneSummary;
 pub use zoned::IMPORTERS;

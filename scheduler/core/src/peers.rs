@@ -42,7 +42,7 @@ pub(crate) struct Peers {
     pub topology: Topology,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Place {
     generation: u32,
     peer: Option<Peer>,
@@ -54,13 +54,10 @@ impl Peers {
         if self.by_id.len() >= MAX_PEERS {
             return None;
         }
-        let index = match self.free.pop() {
-            Some(index) => index,
-            None => {
-                self.places.push(Place { generation: 0, peer: None });
-                u32::try_from(self.places.len() - 1).ok()?
-            }
-        };
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.places.push(Place::default());
+            self.places.len() as u32 - 1
+        });
         let place = &mut self.places[index as usize];
         let slot = Slot { index, generation: place.generation };
         if info.role == Role::Seed {
@@ -100,11 +97,8 @@ impl Peers {
     }
 
     pub fn get(&self, slot: Slot) -> Option<&Peer> {
-        self.places
-            .get(slot.index as usize)
-            .filter(|place| place.generation == slot.generation)?
-            .peer
-            .as_ref()
+        let place = self.places.get(slot.index as usize)?;
+        if place.generation == slot.generation { place.peer.as_ref() } else { None }
     }
 
     pub fn get_mut(&mut self, slot: Slot) -> Option<&mut Peer> {

@@ -10,14 +10,13 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 use crate::event::{Action, Event, Grievance, HoldState, PeerInfo, Refusal};
 use crate::handover::Offer;
 use crate::peers::{Peers, Slot};
-use crate::preheat::{self, PreheatScope};
 use crate::quarantine::Claim;
 use crate::sickness::Witness;
 use crate::task::{Moment, Task};
 use crate::traces::Traces;
 use crate::{MAX_OPEN_PER_PEER, MAX_PUSHES_PER_TICK, MAX_TASKS, MAX_TASKS_PER_PEER};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Settings {
     /// For this long after the start no node gets an origin lease: after a restart of the scheduler, seeds and
     /// holders need a moment to announce themselves again, and the registry should not pay for that.
@@ -25,7 +24,7 @@ pub struct Settings {
 }
 
 /// The decision core of one cluster. Every method is a bounded amount of work.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scheduler {
     settings: Settings,
     peers: Peers,
@@ -69,18 +68,7 @@ struct Complaint {
 
 impl Scheduler {
     pub fn new(settings: Settings) -> Self {
-        Self {
-            settings,
-            peers: Peers::default(),
-            tasks: HashMap::new(),
-            traces: Traces::new(),
-            changed: VecDeque::new(),
-            deadlines: BTreeSet::new(),
-            next_turn: 0,
-            open_tasks: 0,
-            decisions: 0,
-            has_zones: false,
-        }
+        Self { settings, ..Self::default() }
     }
 
     /// Takes in one event at `now`, the time since the start, which never goes back. Events of peers that have
@@ -118,11 +106,6 @@ impl Scheduler {
             Event::Tick => return self.tick(now),
         }
         Vec::new()
-    }
-
-    /// Whose disks an image is to be put on, in no order: among those who are connected now. Changes nothing.
-    pub fn preheat_targets(&self, scope: PreheatScope, image: &Sha256Digest) -> Vec<PeerId> {
-        preheat::targets(&self.peers, scope, image)
     }
 
     /// Everybody who is connected.
@@ -198,9 +181,8 @@ impl Scheduler {
         asker.open.insert(id);
         let task = self.tasks.entry(id).or_default();
         self.next_turn += 1;
-        let turn = self.next_turn;
         self.open_tasks += usize::from(task.openers.is_empty());
-        task.open(slot, turn);
+        task.open(slot, self.next_turn);
         task.note_part(slot, Some(self.peers.topology.location(slot)));
         if self.renew_lease(id, now) {
             self.mark_changed(id);

@@ -286,7 +286,7 @@ impl Task {
         }
         self.failed.retain(|failure| moment.now < failure.at + failure.pause + FAILURE_MEMORY);
         let before = self.lease_holder();
-        if let Some(idle) = self.grant.filter(|grant| self.never_began(*grant, moment.now)) {
+        if let Some(idle) = self.unclaimed_grant().filter(|grant| moment.now >= grant.at + LEASE_CLAIM) {
             self.fail(idle.holder, moment.now, PASSED_OVER_FIRST);
         }
         let after = match self.holders.any_complete() || self.openers.is_empty() {
@@ -326,8 +326,8 @@ impl Task {
     }
 
     /// Only while the index is absent: otherwise nobody may have needed the holder yet.
-    fn never_began(&self, grant: Grant, now: Duration) -> bool {
-        self.index() == IndexState::Absent && !self.ingests(grant.holder) && now >= grant.at + LEASE_CLAIM
+    fn unclaimed_grant(&self) -> Option<Grant> {
+        self.grant.filter(|grant| self.index() == IndexState::Absent && !self.ingests(grant.holder))
     }
 
     fn may_keep(&self, holder: Slot, peers: &Peers, now: Duration) -> bool {
@@ -386,9 +386,7 @@ impl Task {
 
     /// The next time at which the lease may change with no event.
     pub fn next_deadline(&self, moment: Moment) -> Option<Duration> {
-        let unclaimed =
-            self.grant.filter(|grant| self.index() == IndexState::Absent && !self.ingests(grant.holder));
-        let claim = unclaimed.map(|grant| grant.at + LEASE_CLAIM);
+        let claim = self.unclaimed_grant().map(|grant| grant.at + LEASE_CLAIM);
         let next = |failure: &Failure| match failure.is_over(moment.now) {
             false => failure.at + failure.pause,
             true => failure.at + failure.pause + FAILURE_MEMORY,

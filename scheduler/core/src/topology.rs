@@ -43,13 +43,12 @@ pub(crate) struct Location {
 pub struct ZoneSummary {
     /// Its label, or `measured-N`.
     pub name: Arc<str>,
-    pub is_labelled: bool,
     pub peers: usize,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
-    /// The peers that have reported their labels. Older versions do not, and cannot follow a [`Zoning`](crate::Zoning).
+    /// The peers that have reported their labels.
     members: HashMap<Slot, Member>,
     zones: BTreeMap<ZoneId, Zone>,
     unplaced: Vec<Slot>,
@@ -107,11 +106,7 @@ impl Topology {
     }
 
     pub fn summary(&self) -> Vec<ZoneSummary> {
-        let summary = |zone: &Zone| ZoneSummary {
-            name: zone.name.clone(),
-            is_labelled: zone.is_labelled,
-            peers: zone.members.len(),
-        };
+        let summary = |zone: &Zone| ZoneSummary { name: zone.name.clone(), peers: zone.members.len() };
         let mut zones: Vec<_> = self.zones.values().map(summary).collect();
         zones.sort_by(|one, other| one.name.cmp(&other.name));
         zones
@@ -347,6 +342,6 @@ mod tests {
         probe_for_minutes(&mut topology, 300);
         topology.locate(labelled, Some("a"), None, Duration::from_secs(600));
         assert!(probe_for_minutes(&mut topology, 600).contains(&labelled));
-        assert_eq!(topology.summary(), [ZoneSummary { name: "a".into(), is_labelled: true, peers: 3 }]);
+        assert_eq!(topology.summary(), [ZoneSummary { name: "a".into(), peers: 3 }]);
     }
 }

@@ -19,11 +19,13 @@ pub(crate) struct Traces {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TooLarge;
 
-impl Traces {
-    pub fn new() -> Self {
+impl Default for Traces {
+    fn default() -> Self {
         Self { bodies: LruCache::unbounded(), bytes: 0 }
     }
+}
 
+impl Traces {
     pub fn publish(&mut self, image: Sha256Digest, body: Arc<[u8]>) -> Result<(), TooLarge> {
         if body.len() > MAX_TRACE_BYTES {
             return Err(TooLarge);
@@ -67,7 +69,7 @@ mod tests {
 
     #[test]
     fn the_first_stays_until_a_longer_one_comes() {
-        let mut traces = Traces::new();
+        let mut traces = Traces::default();
         for (published, kept) in [("ab", "ab"), ("xy", "ab"), ("x", "ab"), ("xyz", "xyz"), ("", "xyz")] {
             traces.publish(image(1), published.as_bytes().into()).unwrap();
             assert_eq!(&*traces.get(&image(1)), kept.as_bytes(), "after {published:?}");
@@ -78,7 +80,7 @@ mod tests {
 
     #[test]
     fn size_count_and_bytes_are_bounded() {
-        let mut traces = Traces::new();
+        let mut traces = Traces::default();
         assert_eq!(traces.publish(image(0), vec![0; MAX_TRACE_BYTES + 1].into()), Err(TooLarge));
         let large: Arc<[u8]> = vec![0; MAX_TRACE_BYTES].into();
         for number in 0..100 {

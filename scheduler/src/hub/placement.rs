@@ -20,36 +20,22 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Hub {
     /// Starts or continues a preheat. `seen` is the incarnation and version of the manager's last report.
-    pub fn preheat(
-        &self,
-        mut wanted: Wanted,
-        seen: (String, u64),
-    ) -> Result<wire::PreheatReport, PreheatError> {
-        let now = self.started.elapsed();
-        let settling = self.is_settling();
-        let grant = wanted.grant.take();
-        let (job, since) = (wanted.job().to_owned(), if seen.0 == self.incarnation { seen.1 } else { 0 });
+    pub fn preheat(&self, wanted: Wanted, seen: (String, u64)) -> Result<wire::PreheatReport, PreheatError> {
+        let (Wanted { peers, grant, order }, settling) = (wanted, self.is_settling());
+        let (job, since) = (order.job.clone(), if seen.0 == self.incarnation { seen.1 } else { 0 });
         let mut state = self.state.lock();
-        let known = state.preheats.is_known(&job);
-        // A manager of release b4bb11d8 leaves the choice to the scheduler. It is made once, so all peers must have had time to reconnect.
-        let peers = match wanted.peers.is_empty() && !known && !settling {
-            true => state.core.preheat_targets(wanted.scope, &wanted.image),
-            false => wanted.peers.clone(),
-        };
-        if known || !peers.is_empty() {
-            let orders = state.preheats.want(wanted, peers, now)?;
-            // The grant goes first, or the registry would refuse the peers.
-            if let Some((grant, peers)) = grant.clone().and_then(|grant| state.preheats.grant(&job, grant)) {
-                state.tell_grant(&grant, peers);
-            } else if let Some(grant) = grant.filter(|_| !orders.is_empty()) {
-                // These peers have joined a job that is running.
-                state.tell_grant(&Arc::new(grant), orders.iter().map(|(peer, _)| peer.clone()).collect());
-            }
-            for (peer, order) in orders {
-                match state.sessions.get(&peer) {
-                    Some(session) => session.outbox.push(Outgoing::Preheat(order)),
-                    None => state.preheats.gone(&peer),
-                }
+        let orders = state.preheats.want(order, peers, self.started.elapsed())?;
+        // The grant goes first, or the registry would refuse the peers.
+        if let Some((grant, peers)) = grant.clone().and_then(|grant| state.preheats.grant(&job, grant)) {
+            state.tell_grant(&grant, peers);
+        } else if let Some(grant) = grant.filter(|_| !orders.is_empty()) {
+            // These peers have joined a job that is running.
+            state.tell_grant(&Arc::new(grant), orders.iter().map(|(peer, _)| peer.clone()).collect());
+        }
+        for (peer, order) in orders {
+            match state.sessions.get(&peer) {
+                Some(session) => session.outbox.push(Outgoing::Preheat(order)),
+                None => state.preheats.gone(&peer),
             }
         }
         let report = state.preheats.report(&job, since);
@@ -58,10 +44,8 @@ impl Hub {
 
     /// Records a member's progress, unless it has a newer session.
     pub fn preheat_progress(&self, member: &Member, said: wire::PreheatProgress) {
-        let mut state = self.state.lock();
-        if state.is_current(member) {
-            state.preheats.progress(&member.peer, said);
-        }
+        let Some(mut state) = self.state_for(member) else { return };
+        state.preheats.progress(&member.peer, said);
     }
 
     pub fn end_preheat(&self, mut end: wire::EndPreheat) {
@@ -88,8 +72,8 @@ impl Hub {
         let mut answers = Vec::with_capacity(peers.len());
         for (peer, sent) in peers.iter().zip(sent) {
             let (delivery, answer) = match sent {
-                Err(delivery) => (delivery, wire::Answer::default()),
-                Ok(answer) => match tokio::time::timeout_at(deadline, answer).await {
+                None => (Delivery::NotConnected, wire::Answer::default()),
+                Some(answer) => match tokio::time::timeout_at(deadline, answer).await {
                     Ok(Ok(answer)) => (Delivery::Answered, answer),
                     Ok(Err(_)) => (Delivery::NotConnected, wire::Answer::default()),
                     Err(_) => (Delivery::TimedOut, wire::Answer::default()),
@@ -117,9 +101,7 @@ impl Hub {
 
 impl State {
     pub(super) fn tell_end(&self, end: &wire::EndPreheat, peers: &[PeerId]) {
-        for session in peers.iter().filter_map(|peer| self.sessions.get(peer)) {
-            session.outbox.push(Outgoing::EndPreheat(end.clone()));
-        }
+        peers.iter().for_each(|peer| self.tell(peer, Outgoing::EndPreheat(end.clone())));
     }
 
     /// A job's peers and all seeds, which read the origin for those peers.
@@ -129,27 +111,20 @@ impl State {
     }
 
     fn tell_grant(&self, grant: &Arc<Grant>, peers: Vec<PeerId>) {
-        for session in self.with_seeds(peers).iter().filter_map(|peer| self.sessions.get(peer)) {
-            session.outbox.push(Outgoing::Grant(grant.clone()));
-        }
+        self.with_seeds(peers).iter().for_each(|peer| self.tell(peer, Outgoing::Grant(grant.clone())));
     }
 
+    /// Returns `None` for a peer that is not connected, or whose first heartbeat is still on its way.
     fn send_query(
         &mut self,
         peer: &PeerId,
         query: &Arc<wire::Query>,
-    ) -> Result<oneshot::Receiver<wire::Answer>, Delivery> {
-        let session = self.sessions.get_mut(peer).ok_or(Delivery::NotConnected)?;
-        match &session.observed.vitals {
-            // The first heartbeat is on its way.
-            None => return Err(Delivery::NotConnected),
-            Some(vitals) if vitals.platform.is_empty() => return Err(Delivery::Unsupported),
-            Some(_) => {}
-        }
+    ) -> Option<oneshot::Receiver<wire::Answer>> {
+        let session = self.sessions.get_mut(peer).filter(|session| session.observed.vitals.is_some())?;
         let (caller, answer) = oneshot::channel();
         session.queries.retain(|_, caller| !caller.is_closed());
         session.queries.insert(query.id, caller);
         session.outbox.push(Outgoing::Query(query.clone()));
-        Ok(answer)
+        Some(answer)
     }
 }

@@ -6,4 +6,3 @@ mod managed;
 mod placement;
 mod process;
 mod sessions;
-mod upgrade;

@@ -1,6 +1,6 @@
 use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_proto::scheduler::scheduler_message::Message as Heard;
-use d7y_proto::scheduler::{PreheatReport, PreheatRequest, PullGrant, Role, Scope};
+use d7y_proto::scheduler::{PreheatReport, PreheatRequest, PullGrant, Role};
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -21,9 +21,7 @@ async fn a_peer_that_joins_a_running_preheat_gets_its_grant() {
         lives_ms: 300_000,
         ..PullGrant::default()
     };
-    let (job, scope) = ("1".to_owned(), Scope::SingleSeed.into());
-    let mut request =
-        PreheatRequest { job, image: vec![0; 32], scope, grant: Some(grant), ..PreheatRequest::default() };
+    let mut request = PreheatRequest { job: "1".into(), grant: Some(grant), ..PreheatRequest::default() };
     for name in ["first", "later"] {
         let mut peer = cluster.join(name, Role::Node).await;
         request.peers.push(name.into());

@@ -258,8 +258,6 @@ pub fn scheduler() -> Seeds {
         job: "1".into(),
         image: digest,
         layers: vec![layer],
-        scope: of_scheduler::Scope::Share.into(),
-        percent: 25,
         peers: vec!["node".into()],
         grant: Some(grant),
         ..Default::default()

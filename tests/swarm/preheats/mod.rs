@@ -19,7 +19,7 @@ use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_proto::scheduler::query::Kind;
 use d7y_proto::scheduler::{
     Answer, Check, EndPreheatRequest, LayerProgress, PreheatRequest, PreheatState, Query, QueryRequest,
-    Removal, RemovedPart, Scope,
+    Removal, RemovedPart,
 };
 use d7y_types::{LayerRef, TaskId};
 use tonic::transport::Channel;
@@ -145,8 +145,6 @@ impl Site {
 fn job(name: &str, layers: &[&LayerRef], peers: &[&str]) -> PreheatRequest {
     PreheatRequest {
         job: name.into(),
-        image: vec![0; 32],
-        scope: Scope::AllPeers.into(),
         layers: layers.iter().map(|layer| layer_to_wire(layer)).collect(),
         peers: peers.iter().map(ToString::to_string).collect(),
         keep_seconds: HOUR,

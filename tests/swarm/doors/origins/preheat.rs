@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use d7y_identity::{Component, Identity};
 use d7y_proto::file_to_wire;
 use d7y_proto::scheduler::placement_client::PlacementClient;
-use d7y_proto::scheduler::{LayerProgress, PreheatRequest, PreheatState, Scope};
+use d7y_proto::scheduler::{LayerProgress, PreheatRequest, PreheatState};
 
 use super::{find, origin, site};
 use crate::daemon::Scheduler;
@@ -40,8 +40,7 @@ async fn a_peer_refuses_the_order_of_a_manager() {
     let at = |url: &str| file_to_wire(&d7y_types::FileRef { url: url.into(), ..file.clone() });
     let request = PreheatRequest {
         job: "1".into(),
-        image: vec![0; 32],
-        scope: Scope::AllPeers.into(),
+        peers: vec!["one".into()],
         files: [url.as_str(), "ftp://127.0.0.1:1/a", "hdfs://127.0.0.1:1/a"].map(at).into(),
         ..PreheatRequest::default()
     };
