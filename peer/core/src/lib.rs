@@ -1,5 +1,8 @@
-//! Every decision of a peer: [`Core::apply`] takes an [`Event`] and a moment, and gives [`Action`]s. No I/O, no clock, no randomness of
-//! its own: the engine feeds in what happens and carries out what comes out; the simulator does the same for many peers at once.
+//! The decisions of a peer that need no I/O, no clock and no randomness. [`Core::apply`] takes an [`Event`] and a moment, and returns
+//! [`Action`]s. The engine reports what happens and carries out the actions. The simulator does the same for many peers at once.
+//!
+//! The engine has further rules of its own, which the simulator does not run (`docs/adr/0019`). They cover access, copying chunks between
+//! layers, the ranges in which an origin is read again, and the timeouts of its requests.
 //!
 //! Each folder uses only those below it:
 //!

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use d7y_peer_core::policy::{OVERDUE, PREHEAT_PATIENCE, QUIET};
 use d7y_peer_core::{Bits, Limits, ParentId, Planner, Request};
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
@@ -271,11 +272,11 @@ impl Model {
 
     /// Asks the planner and holds its answer against what was said.
     fn plan(&mut self) -> usize {
-        let (now, overdue) = (self.now, self.limits.overdue);
+        let (now, overdue) = (self.now, OVERDUE);
         self.flights.retain(|_, flight| now.since(flight.since) < overdue);
         let requests = self.planner.next_requests(now);
         assert!(requests.is_sorted_by_key(|request| request.lane), "lanes out of order: {requests:?}");
-        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= self.limits.preheat_patience);
+        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= PREHEAT_PATIENCE);
         let passes = |request: &&Request| starved && request.lane == Lane::Preheat;
         for request in &requests {
             let disturbed = self.flights.values().any(|flight| flight.lane < Lane::Preheat);
@@ -298,7 +299,7 @@ impl Model {
     fn take(&mut self, request: &Request) {
         let Request { parent: ParentId(parent), task, lane, ref pieces } = *request;
         let task = (0..TASKS).find(|n| key(*n) == task).expect("a task that nobody knows");
-        let quiet = self.last_urgent.is_none_or(|at| self.now.since(at) >= self.limits.quiet);
+        let quiet = self.last_urgent.is_none_or(|at| self.now.since(at) >= QUIET);
         assert!(lane != Lane::Background || quiet, "background although it is not quiet");
         for &piece in pieces {
             let said = &self.tasks[&task];
@@ -367,7 +368,7 @@ impl Model {
     /// Lets everything arrive that can.
     fn settle(&mut self) {
         for _ in 0..10_000 {
-            self.now += self.limits.quiet;
+            self.now += QUIET;
             let asked = self.plan();
             if asked == 0 && self.flights.is_empty() {
                 return;

@@ -261,7 +261,7 @@ impl BufferedPieces {
 
     /// Moves a cursor to its next piece, or removes it.
     pub fn set_cursor(&mut self, key: Key, cursor: u64, next: Option<u32>) {
-        let Some(task) = self.tasks.get_mut(&key) else { return };
+        let task = self.add_task(key);
         let before = task.floor();
         // A reader that will meet a discarded piece cannot use the later ones.
         match next.filter(|next| task.discarded.range(next..).next().is_none()) {
@@ -345,7 +345,8 @@ impl BufferedPieces {
 
     /// The task's pieces count as the layer's from now on.
     pub fn commit(&mut self, key: Key, kept: Arc<dyn StoredBytes>) {
-        if let Some(task) = self.tasks.get_mut(&key).filter(|task| !task.is_committed()) {
+        let task = self.add_task(key);
+        if !task.is_committed() {
             kept.add(task.pieces().map(|(_, piece)| piece.stored_bytes()).sum());
             (task.kept, task.changes) = (Some(kept), None);
         }

@@ -9,7 +9,7 @@ use crate::policy::{
     doubling,
 };
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Completion {
     policy: Policy,
     /// The highest measure of progress so far, and the moment at which it was reached.
@@ -25,15 +25,7 @@ pub struct Completion {
 impl Completion {
     pub fn new(policy: Policy, now: Moment) -> Self {
         let (pause, wasted_pause) = (COMPLETION_PAUSE.start, WASTED_PAUSE.start);
-        Self {
-            policy,
-            progress: 0,
-            progressed: now,
-            next_attempt: now,
-            pause,
-            paused_until: now,
-            wasted_pause,
-        }
+        Self { policy, progressed: now, pause, wasted_pause, ..Self::default() }
     }
 
     /// Takes a number that grows when data of the layer arrives. Returns true for a new highest one: a download that always breaks off at

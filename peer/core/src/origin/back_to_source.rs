@@ -58,7 +58,7 @@ pub enum End {
     Changed,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct BackToSource {
     policy: Policy,
     /// This peer's name, from which its lot is drawn: of many peers that wait for the same task, few read.

@@ -1,6 +1,6 @@
 //! The plan of a task: by the scheduler's word, else by the seeds that are known without it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_types::{Moment, Role, TaskId};
@@ -21,9 +21,8 @@ pub(crate) struct Directory {
     /// An opening has waited out its patience without reaching a scheduler or a seed, and none has answered since.
     is_cut_off: bool,
     pub seeds: Seeds,
-    wanted: HashSet<TaskId>,
-    /// Of tasks that are wanted.
-    plans: HashMap<TaskId, Plan>,
+    /// The tasks that are wanted, each with its plan once the scheduler has sent one.
+    wanted: HashMap<TaskId, Option<Plan>>,
 }
 
 /// A wait for a task's plan. Reads never have one.
@@ -45,7 +44,7 @@ impl Directory {
         }
         // The words of an earlier session hold no more.
         if state == SessionState::Begun {
-            self.plans.clear();
+            self.wanted.values_mut().for_each(|plan| *plan = None);
         }
         self.was_heard |= state == SessionState::Heard;
         self.is_cut_off &= !matches!(state, SessionState::Heard | SessionState::Left);
@@ -73,28 +72,25 @@ impl Directory {
     }
 
     pub fn want(&mut self, task: TaskId, now: Moment) -> Inquiry {
-        self.wanted.insert(task);
+        self.wanted.entry(task).or_default();
         Inquiry { since: now, is_asked: matches!(self.session, SessionState::Begun | SessionState::Heard) }
     }
 
     /// True when the task was wanted.
     pub fn forget(&mut self, task: TaskId) -> bool {
-        self.plans.remove(&task);
-        self.wanted.remove(&task)
+        self.wanted.remove(&task).is_some()
     }
 
     /// False for a word that comes late, on a task that is not wanted any more.
     pub fn assign(&mut self, task: TaskId, plan: Plan) -> bool {
-        let is_wanted = self.wanted.contains(&task);
-        if is_wanted {
-            self.plans.insert(task, plan);
-        }
-        is_wanted
+        let Some(known) = self.wanted.get_mut(&task) else { return false };
+        *known = Some(plan);
+        true
     }
 
     /// The scheduler's last word.
     pub fn assigned(&self, task: TaskId) -> Option<&Plan> {
-        self.plans.get(&task)
+        self.wanted.get(&task)?.as_ref()
     }
 
     /// The plan, or the moment until which scheduler and seeds are waited for.
@@ -104,7 +100,7 @@ impl Directory {
         }
         let mut until = inquiry.since + SCHEDULERS_WORD;
         if inquiry.is_asked {
-            match self.plans.get(&task) {
+            match self.assigned(task) {
                 Some(plan) => return Ok(Plan { spare: self.spare(task, plan, now), ..plan.clone() }),
                 None if now < until => return Err(until),
                 None => until += SCHEDULERS_WORD,
@@ -126,7 +122,7 @@ impl Directory {
     /// such nodes would take the origin for theirs.
     pub fn known(&self, task: TaskId, now: Moment) -> Option<Plan> {
         if self.session == SessionState::Heard {
-            return self.plans.get(&task).cloned();
+            return self.assigned(task).cloned();
         }
         let plan = self.by_seeds(task, now);
         let ingest = plan.ingest || (plan.ask.is_empty() && self.session != SessionState::Left);
@@ -142,7 +138,7 @@ impl Directory {
 
     /// True when the scheduler knows of somebody who has all of a task, so that nobody is to read it again.
     pub fn is_held_by_somebody(&self, task: TaskId) -> bool {
-        let plan = self.plans.get(&task).filter(|_| self.session == SessionState::Heard);
+        let plan = self.assigned(task).filter(|_| self.session == SessionState::Heard);
         plan.is_some_and(|plan| plan.leased && plan.lease == Lease::Nobody)
     }
 

@@ -15,7 +15,6 @@ mod owed;
 mod parents;
 pub(crate) mod readers;
 mod reads;
-pub(crate) mod retries;
 pub(crate) mod seeds;
 mod tables;
 
@@ -39,7 +38,7 @@ use crate::planner::Planner;
 use crate::policy::{Limits, Policy, STOCK_EVERY};
 
 /// The state of all decisions of one peer. The same events at the same moments give the same actions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Core {
     role: Role,
     policy: Policy,
@@ -83,11 +82,7 @@ struct Task {
     /// Those, and the seeds.
     parents: Vec<Parent>,
     /// Links whose parents tell what they hold.
-    bound: BTreeSet<ParentId>,
-    /// Those of them whose maps were asked for anew.
-    audits: BTreeMap<ParentId, parents::Audit>,
-    /// Links to seeds that were asked for a new map because they lacked a piece of their last one, until the map arrives.
-    stale: BTreeSet<ParentId>,
+    bound: BTreeMap<ParentId, parents::Binding>,
     spans: SpanTable,
     downloads: downloads::Downloads,
     owed: Option<owed::OwedLayer>,
@@ -110,24 +105,10 @@ impl Core {
         Self {
             role,
             policy,
-            now: Moment::START,
-            actions: Vec::new(),
-            searches: BTreeMap::new(),
-            inquiries: BTreeMap::new(),
-            tasks: BTreeMap::new(),
-            readers: Readers::default(),
             planner: Planner::new(Limits::default(), NameHash::of(&id)),
-            links: Links::default(),
-            dialling: HashMap::new(),
-            connected: BTreeMap::new(),
-            last_link: 0,
-            is_to_rewire: false,
             cases: BackToSource::new(policy).of(&id),
-            runs: BTreeMap::new(),
-            rechecked: HashMap::new(),
-            timers: BTreeSet::new(),
-            stock_at: Moment::START,
             directory: Directory::new(id, role),
+            ..Self::default()
         }
     }
 
@@ -139,12 +120,9 @@ impl Core {
             Event::Session(state) => self.directory.set_session(state, now),
             Event::Seeds(seeds) => {
                 self.directory.set_seeds(seeds);
-                self.tasks
-                    .keys()
-                    .copied()
-                    .collect::<Vec<_>>()
-                    .into_iter()
-                    .for_each(|id| self.name_parents(id));
+                for id in Vec::from_iter(self.tasks.keys().copied()) {
+                    self.name_parents(id);
+                }
                 let waiting = self.searches.keys().chain(self.runs.keys()).chain(self.inquiries.keys());
                 waiting.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.go_on(id));
             }

@@ -63,7 +63,7 @@ pub enum Refusal {
     Elsewhere(Parent),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Opening {
     policy: Policy,
     role: Role,
@@ -125,20 +125,8 @@ struct Round {
 
 impl Opening {
     pub fn new(policy: Policy, role: Role, now: Moment) -> Self {
-        Self {
-            policy,
-            role,
-            last_sign: now,
-            parents: HashMap::new(),
-            round: None,
-            pause: ROUND_FIRST,
-            failing_since: None,
-            read_pause: RIDE_OUT_FIRST,
-            spare: None,
-            former: Lease::Nobody,
-            unkept: None,
-            pieces: 0,
-        }
+        let (pause, read_pause) = (ROUND_FIRST, RIDE_OUT_FIRST);
+        Self { policy, role, last_sign: now, pause, read_pause, ..Self::default() }
     }
 
     /// The next step by what is known of the task now; to be asked for again once it is done.

@@ -96,12 +96,9 @@ impl Core {
 
     /// Somebody has waited since then; it counts where a piece of this lane or a more urgent one is with nobody.
     pub(super) fn note_wait(&mut self, id: TaskId, lane: Lane, since: Moment) {
-        if !self.lacks_holders(id, lane) {
-            return;
-        }
-        self.cases.somebody_waits(id, stock_of(&self.tasks, id).count, since, self.now);
-        let lies = |parent: &Parent| self.links.is_lying(&parent.address, self.now);
-        if self.tasks.get(&id).is_some_and(|task| task.parents.iter().any(lies)) {
+        let Some(task) = self.tasks.get(&id).filter(|_| self.lacks_holders(id, lane)) else { return };
+        self.cases.somebody_waits(id, task.stock.count, since, self.now);
+        if task.parents.iter().any(|parent| self.links.is_lying(&parent.address, self.now)) {
             self.cases.expect_nobody(id, self.now);
         }
     }
@@ -272,11 +269,8 @@ impl Core {
         let first = nowhere.next().filter(|_| do_parents_send || (!is_asked && !self.planner.is_asking(id)));
         let needed = first.map_or(0..len, |first| first..nowhere.next_back().unwrap_or(first) + 1);
         self.actions.push(Action::ReadOrigin(id, Reread { wanted, needed }));
-        enter(
-            &mut self.runs,
-            id,
-            Stage::Reading { is_part: last.is_some() && do_parents_send, has_resigned: false },
-        );
+        let is_part = last.is_some() && do_parents_send;
+        enter(&mut self.runs, id, Stage::Reading { is_part, has_resigned: false });
     }
 
     pub(super) fn origin_read(&mut self, id: TaskId, outcome: Result<(), OpenFailure>, stock: Stock) {
@@ -307,7 +301,7 @@ impl Core {
     }
 
     fn begin_run(&mut self, id: TaskId, reason: Reason) {
-        if !self.tasks.contains_key(&id) || stock_of(&self.tasks, id).is_whole {
+        if self.tasks.get(&id).is_none_or(|task| task.stock.is_whole) {
             return self.end_run(id, Ok(End::Whole));
         }
         let stage = Stage::Inquiring(self.agenda().ask_scheduler(id));
@@ -466,10 +460,6 @@ impl Core {
 
 fn note_stock(tasks: &mut BTreeMap<TaskId, Task>, id: TaskId, stock: Stock) {
     tasks.entry(id).and_modify(|task| task.stock = stock);
-}
-
-fn stock_of(tasks: &BTreeMap<TaskId, Task>, id: TaskId) -> Stock {
-    tasks.get(&id).map(|task| task.stock).unwrap_or_default()
 }
 
 fn layout_of(tasks: &BTreeMap<TaskId, Task>, id: TaskId) -> Layout {

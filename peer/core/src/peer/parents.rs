@@ -9,25 +9,27 @@ use super::{Core, SpanTable};
 use crate::bits::Bits;
 use crate::peer::action::{Action, Charge, Fault};
 use crate::peer::event::LinkEvent;
-use crate::pieces::import::ZoneLinks;
 use crate::pieces::spans::Supplier;
 use crate::plan::{Parent, ParentId};
 use crate::planner::supplied::SpanAction;
 use crate::policy::{DENIES_FOR, MAP_TAKES};
 
-/// A look at the map of a node that may have told the scheduler that it has all of a task.
+/// A task at one parent that tells what it holds.
 #[derive(Debug, Default)]
-pub(super) struct Audit {
-    /// Until the map has come.
-    asked_at: Option<Moment>,
-    /// The first of the maps in a row that lacked pieces.
+pub(super) struct Binding {
+    /// The request for the map of a node that may have told the scheduler that it has all of the task, until the map has come.
+    audited_at: Option<Moment>,
+    /// The first of those maps in a row that lacked pieces.
     lacks_since: Option<Moment>,
+    /// A seed was asked for a new map because it lacked a piece of its last one, and the map has not arrived yet.
+    is_stale: bool,
 }
 
-impl Audit {
+impl Binding {
     /// Takes a map; true when the node keeps lacking pieces.
-    fn fails(&mut self, map: Option<&Bits>, now: Moment) -> bool {
-        let is_fresh = self.asked_at.take().is_some_and(|asked| now.since(asked) <= MAP_TAKES);
+    fn note_map(&mut self, map: Option<&Bits>, now: Moment) -> bool {
+        self.is_stale = false;
+        let is_fresh = self.audited_at.take().is_some_and(|asked| now.since(asked) <= MAP_TAKES);
         let lacks = is_fresh && map.is_some_and(|map| map.count() < map.len());
         self.lacks_since = lacks.then(|| self.lacks_since.unwrap_or(now));
         self.lacks_since.is_some_and(|since| now.since(since) >= DENIES_FOR)
@@ -73,10 +75,9 @@ impl Core {
             LinkEvent::Holds(id, bits) => {
                 self.planner.announced(link);
                 let Some(task) = self.tasks.get_mut(&id) else { return };
-                if task.audits.get_mut(&link).is_some_and(|audit| audit.fails(bits.as_ref(), self.now)) {
+                if task.bound.get_mut(&link).is_some_and(|bound| bound.note_map(bits.as_ref(), self.now)) {
                     self.actions.push(Action::Accuse(id, self.connected[&link].clone(), Charge::Incomplete));
                 }
-                task.stale.remove(&link);
                 // It may know the task when it is asked again.
                 if bits.is_none() {
                     task.bound.remove(&link);
@@ -107,8 +108,8 @@ impl Core {
     ///
     /// Nodes are not asked: they do not download again for others, and a lying node's new map would keep this peer from the seeds.
     fn refresh_map(&mut self, id: TaskId, link: ParentId) {
-        let Some(task) = self.tasks.get_mut(&id) else { return };
-        if self.connected[&link].seed && task.bound.contains(&link) && task.stale.insert(link) {
+        let Some(bound) = self.tasks.get_mut(&id).and_then(|task| task.bound.get_mut(&link)) else { return };
+        if self.connected[&link].seed && !std::mem::replace(&mut bound.is_stale, true) {
             self.actions.push(Action::Rebind(link, id));
         }
     }
@@ -146,8 +147,9 @@ impl Core {
     pub(super) fn audit(&mut self, id: TaskId, parent: &Parent) {
         let (Some(link), Some(task)) = (self.link_to(parent), self.tasks.get_mut(&id)) else { return };
         let is_doubtful = !parent.seed && self.directory.is_held_by_somebody(id);
-        if is_doubtful && task.bound.contains(&link) && !self.planner.has_broken_promise(id, link) {
-            task.audits.entry(link).or_default().asked_at.get_or_insert(self.now);
+        let Some(bound) = task.bound.get_mut(&link) else { return };
+        if is_doubtful && !self.planner.has_broken_promise(id, link) {
+            bound.audited_at.get_or_insert(self.now);
             self.actions.push(Action::Rebind(link, id));
         }
     }
@@ -216,8 +218,6 @@ impl Core {
         self.links.ended(link, self.now);
         for task in self.tasks.values_mut() {
             task.bound.remove(&link);
-            task.audits.remove(&link);
-            task.stale.remove(&link);
         }
         self.actions.push(Action::Drop(link));
         self.is_to_rewire = true;
@@ -252,16 +252,19 @@ impl Core {
         for (id, task) in &mut self.tasks {
             let links: BTreeSet<ParentId> = task.parents.iter().filter_map(link_to).collect();
             if !self.planner.is_complete(*id) {
-                let new = links.iter().filter(|link| task.bound.insert(**link));
-                self.actions.extend(new.map(|link| Action::Bind(*link, *id)));
+                for link in &links {
+                    task.bound.entry(*link).or_insert_with(|| {
+                        self.actions.push(Action::Bind(*link, *id));
+                        Binding::default()
+                    });
+                }
             }
             let is_near = |parent: &&Parent| {
                 task.zoning.as_ref().is_none_or(|zoning| zoning.near.contains(&parent.address))
             };
             let near: Vec<Parent> = task.parents.iter().filter(is_near).cloned().collect();
             let link_at = |address: &str| by_address.get(address).copied();
-            let zoning = task.zoning.as_ref().map(|zoning| ZoneLinks::new(zoning, &links, link_at));
-            self.planner.set_zone(*id, zoning);
+            self.planner.set_zone(*id, task.zoning.as_deref(), &links, link_at);
             self.planner.set_parents(*id, &near, links);
             if task.spans == SpanTable::Here
                 && let Some(plan) = self.directory.known(*id, self.now)

@@ -12,7 +12,6 @@ use crate::peer::action::{Action, Charge, Order};
 use crate::peer::directory::Inquiry;
 use crate::peer::event::Headway;
 use crate::peer::opening::{Opening, Refusal, Sign, Step};
-use crate::peer::retries::{Retries, Retry};
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{OFFER_AFTER, OFFER_TAKES, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST, STOCK_EVERY};
 
@@ -34,7 +33,11 @@ pub(super) struct Search {
     resumable: Option<Intake>,
     /// The start of this peer's first read under the lease.
     leased_at: Option<Moment>,
-    retries: Retries,
+    failed_reads: u32,
+    /// The peers that wait for the layer here. `None` where the engine does not count them, as for files.
+    followers: Option<u32>,
+    /// Nodes were offered the lease. The scheduler gives it to a node only once.
+    has_offered: bool,
     /// The end of the last pause after a failed read. A lease that comes back earlier does not shorten it.
     read_after: Moment,
 }
@@ -88,26 +91,23 @@ impl Searching<'_> {
         if self.agenda.directory.forget(id) {
             self.agenda.actions.push(Action::Forget(id));
         }
-        let (opening, inquiry) =
-            (Opening::new(self.policy, self.role, self.agenda.now), self.agenda.ask_scheduler(id));
-        let stage = Stage::Inquiring(inquiry);
-        self.searches.insert(
-            id,
-            Search {
-                opening,
-                kind,
-                stage,
-                had_bad_reply: false,
-                left_to_client: None,
-                is_cramped: !has_room,
-                has_failed_trial: false,
-                has_left_laggard: false,
-                resumable: None,
-                leased_at: None,
-                retries: Retries::default(),
-                read_after: self.agenda.now,
-            },
-        );
+        let search = Search {
+            opening: Opening::new(self.policy, self.role, self.agenda.now),
+            kind,
+            stage: Stage::Inquiring(self.agenda.ask_scheduler(id)),
+            had_bad_reply: false,
+            left_to_client: None,
+            is_cramped: !has_room,
+            has_failed_trial: false,
+            has_left_laggard: false,
+            resumable: None,
+            leased_at: None,
+            failed_reads: 0,
+            followers: None,
+            has_offered: false,
+            read_after: self.agenda.now,
+        };
+        self.searches.insert(id, search);
         self.go_on_searching(id);
     }
 
@@ -273,10 +273,8 @@ impl Searching<'_> {
         let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
         let is_lasting = search.leased_at.is_some_and(|began| self.agenda.now.since(began) >= OFFER_AFTER);
         let offer = if is_lasting && self.role == Role::Seed { Offer::Failing } else { Offer::Fruitless };
-        search.retries.note_failure();
-        if offer == Offer::Failing {
-            search.retries.note_offer();
-        }
+        search.failed_reads += 1;
+        search.has_offered |= offer == Offer::Failing;
         let pause = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
             true => Ok(RIDE_OUT_FIRST),
             false => search.opening.read_failed(failure, self.agenda.now),
@@ -291,18 +289,22 @@ impl Searching<'_> {
         self.ride_out(id, pause);
     }
 
+    /// A seed's next step when the pause after a failed read has ended. It postpones the read while no peer waits for the layer.
+    ///
+    /// Plain pulls send one request per node, and a shared read sends one in all. The seed may spend the difference on failed reads.
+    /// After that a node tries, so a registry that refuses only the seed gets no more requests than plain pulls would send.
     fn retry(&mut self, id: TaskId) {
         let is_leased = self.agenda.directory.assigned(id).is_some_and(|plan| plan.leased && plan.ingest);
         let Some(search) = self.searches.get_mut(&id) else { return };
-        match search.retries.next(is_leased) {
-            Retry::Read => self.inquire_anew(id),
-            Retry::Postpone => self.ride_out(id, STOCK_EVERY),
-            Retry::Offer => {
-                search.retries.note_offer();
+        match search.followers {
+            Some(0) => self.ride_out(id, STOCK_EVERY),
+            Some(followers) if is_leased && !search.has_offered && search.failed_reads + 1 >= followers => {
+                search.has_offered = true;
                 let pause = search.opening.next_read_pause();
                 self.offer(id, Offer::Failing);
                 self.ride_out(id, pause);
             }
+            _ => self.inquire_anew(id),
         }
     }
 
@@ -318,17 +320,17 @@ impl Searching<'_> {
         if !(plan.leased && plan.ingest) {
             return self.order_read(id, replies, is_shared, Reading::Unleased);
         }
-        if let Some(search) = self.searches.get(&id).filter(|search| self.agenda.now < search.read_after) {
-            return self.ride_out(id, search.read_after.since(self.agenda.now));
+        let (now, Some(search)) = (self.agenda.now, self.searches.get_mut(&id)) else { return };
+        if now < search.read_after {
+            let pause = search.read_after.since(now);
+            return self.ride_out(id, pause);
         }
-        if self.searches.get_mut(&id).is_some_and(|search| std::mem::take(&mut search.is_cramped)) {
+        if std::mem::take(&mut search.is_cramped) {
             self.agenda.actions.push(Action::Offer(id, Offer::Fruitless));
             return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
         }
         let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
-        self.searches
-            .entry(id)
-            .and_modify(|search| search.leased_at = search.leased_at.or(Some(self.agenda.now)));
+        search.leased_at.get_or_insert(now);
         self.order_read(id, replies, is_shared, Reading::Leased { pace: None, is_trial });
     }
 
@@ -397,7 +399,7 @@ impl Search {
         match headway {
             Headway::Became(kind) => self.kind = *kind,
             Headway::BadReply => self.had_bad_reply = true,
-            Headway::Followers(followers) => self.retries.note_followers(*followers),
+            Headway::Followers(followers) => self.followers = Some(*followers),
             // A read by this peer would come on top of its client's. A seed checks the verdict unless it has had a bad reply itself.
             Headway::Refused(Refusal::Failed(failure))
                 if matches!(failure.code, FailureCode::BadReply | FailureCode::Misnamed)

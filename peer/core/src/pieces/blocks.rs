@@ -8,7 +8,7 @@ use d7y_types::Span;
 
 use crate::policy::{SPAN_BLOCK_BYTES, SPAN_GAP_BYTES};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Blocks {
     /// The pieces with their places, in the order of the blobs.
     placed: Vec<(u32, Span)>,

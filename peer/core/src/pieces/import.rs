@@ -12,16 +12,6 @@ use crate::Bits;
 use crate::plan::{ParentId, Zoning};
 use crate::policy::{IMPORT_LAG, MAX_LINKS};
 
-/// A [`Zoning`] in terms of the links that are connected.
-#[derive(Debug)]
-pub(crate) struct ZoneLinks {
-    near: BTreeSet<ParentId>,
-    far: BTreeSet<ParentId>,
-    importers: Vec<Option<ParentId>>,
-    place: usize,
-    sources: BTreeSet<ParentId>,
-}
-
 /// One task's view of the zones.
 #[derive(Debug, Default)]
 pub(crate) struct Zone {
@@ -79,24 +69,6 @@ enum ShareOwner {
     Any,
 }
 
-impl ZoneLinks {
-    /// `named` are the links to all of the task's parents.
-    pub fn new(
-        zoning: &Zoning,
-        named: &BTreeSet<ParentId>,
-        link_at: impl Fn(&str) -> Option<ParentId>,
-    ) -> Self {
-        let near: BTreeSet<_> = zoning.near.iter().filter_map(|address| link_at(address)).collect();
-        Self {
-            far: named.difference(&near).copied().collect(),
-            near,
-            importers: zoning.importers.iter().take(MAX_LINKS).map(|address| link_at(address)).collect(),
-            place: zoning.place as usize,
-            sources: zoning.sources.iter().filter_map(|address| link_at(address)).collect(),
-        }
-    }
-}
-
 impl Zone {
     pub fn is_near(&self, link: ParentId) -> bool {
         self.near.contains(&link)
@@ -111,17 +83,24 @@ impl Zone {
         self.import.as_ref().is_some_and(|import| import.uses_reserve || import.sources.contains(&link))
     }
 
-    pub fn update(&mut self, links: ZoneLinks) {
-        let ZoneLinks { near, far, importers, place, sources } = links;
-        self.near.retain(|link| !far.contains(link));
-        self.near.extend(near);
+    /// `named` are the links to all of the task's parents, and `link_at` finds the link to an address.
+    pub fn update(
+        &mut self,
+        zoning: &Zoning,
+        named: &BTreeSet<ParentId>,
+        link_at: impl Fn(&str) -> Option<ParentId>,
+    ) {
+        self.near.retain(|link| !named.contains(link));
+        self.near.extend(zoning.near.iter().filter_map(|address| link_at(address)));
+        let importers = zoning.importers.iter().take(MAX_LINKS).map(|address| link_at(address));
+        let place = zoning.place as usize;
         let before = self.import.take();
         if place >= importers.len() {
             return;
         }
         let same = before.filter(|import| (import.place, import.shares.len()) == (place, importers.len()));
         let import = self.import.insert(same.unwrap_or_else(|| Import::new(place, importers.len())));
-        import.sources = sources;
+        import.sources = zoning.sources.iter().filter_map(|address| link_at(address)).collect();
         for (share, importer) in import.shares.iter_mut().zip(importers) {
             if importer.is_some() && share.importer != importer {
                 share.fetcher = ShareOwner::Importer;

@@ -5,8 +5,8 @@ use d7y_types::{Lane, Moment, Role};
 use d7y_width::Meter;
 
 use crate::policy::{
-    FILL, FIRST_GUESS_BYTES_PER_SECOND, HANGS, LEAST_BYTES_PER_SECOND, LONGEST_WAY, MOST_STALL, PACE_TIME,
-    RATE_GAIN, SEED_COST, STALL,
+    FILL, FIRST_GUESS_BYTES_PER_SECOND, HANGS, HANGS_IF_LATE, HANGS_IF_SILENT, LEAST_BYTES_PER_SECOND,
+    LONGEST_WAY, MOST_STALL, PACE_TIME, RATE_GAIN, SEED_COST, STALL,
 };
 
 /// The limit on bytes in flight from one parent.
@@ -127,9 +127,9 @@ impl Parent {
         self.owes
     }
 
-    /// True when the parent, which is late again, was first late this long ago and has been silent since.
-    pub fn hangs(&self, now: Moment, limit: Duration) -> bool {
-        self.late_since.is_some_and(|since| now.since(since) >= limit)
+    /// True when the parent, which is late again, was first late [`HANGS_IF_LATE`] ago and has been silent since.
+    pub fn hangs(&self, now: Moment) -> bool {
+        self.late_since.is_some_and(|since| now.since(since) >= HANGS_IF_LATE)
     }
 
     /// True when it has open requests, and has delivered nothing for longer than a reader waits.
@@ -158,13 +158,13 @@ impl Parent {
         self.stalled_at.is_some_and(|at| now.since(at) < HANGS)
     }
 
-    /// True when readers have waited for `limit` and the parent has been silent throughout.
-    pub fn is_silent(&mut self, now: Moment, limit: Duration) -> bool {
+    /// True when readers have waited for [`HANGS_IF_SILENT`] and the parent has been silent throughout.
+    pub fn is_silent(&mut self, now: Moment) -> bool {
         if !self.is_urgent() && !self.owes_a_word {
             self.silent_since = None;
             return false;
         }
-        now.since(*self.silent_since.get_or_insert(now)) >= limit
+        now.since(*self.silent_since.get_or_insert(now)) >= HANGS_IF_SILENT
     }
 
     /// It is not silent. But readers gain nothing by that, and what it owes them stays late.

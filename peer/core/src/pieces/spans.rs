@@ -19,9 +19,10 @@ use crate::policy::{
 };
 
 /// The peer that reads a layer's spans for the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Supplier {
     /// Somebody has all of the layer, or whoever is to read is not connected.
+    #[default]
     Nobody,
     Myself,
     Parent(ParentId),
@@ -40,7 +41,7 @@ impl Supplier {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SpanState {
     blocks: Blocks,
     policy: Policy,
@@ -91,29 +92,8 @@ impl Rest {
 
 impl SpanState {
     pub fn new(places: Vec<Span>, policy: Policy, lot: u64, now: Moment) -> Self {
-        let (untold, waits, reading, reads, rests, pace) = Default::default();
-        let (supplier, told, advanced) = (Supplier::Nobody, [now; Lane::COUNT], (now, false));
-        Self {
-            blocks: Blocks::new(places),
-            policy,
-            supplier,
-            alone: None,
-            active: now,
-            lot,
-            has_complained: false,
-            full: None,
-            untold,
-            told,
-            waits,
-            advanced,
-            reading,
-            reads,
-            is_at_storage: false,
-            rests,
-            bulk_rest: None,
-            rest_begins: now,
-            pace,
-        }
+        let (blocks, told, advanced) = (Blocks::new(places), [now; Lane::COUNT], (now, false));
+        Self { blocks, policy, lot, active: now, told, advanced, ..Self::default() }
     }
 
     pub fn set_places(&mut self, places: Vec<Span>) {

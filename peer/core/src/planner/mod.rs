@@ -1,3 +1,26 @@
+//! The [`Planner`] decides which piece a peer requests from which parent, and when.
+//!
+//! A wanted piece waits in the queue of its [`Lane`]. [`Planner::next_requests`] serves the lanes in the order of their urgency, and returns
+//! a [`Request`] for each parent, task and lane. A window limits the bytes that are in flight from each parent in each lane.
+//!
+//! 1. Demands and prefetches are requested in their order, each from the holder with the shortest estimated queue.
+//! 2. Preheats and background pieces are traded. Each parent with a free window is asked for a rare piece, and seeds send each piece about once.
+//! 3. A piece that arrives late is requested from another holder. The first copy that arrives counts.
+//! 4. A piece that no parent holds is set aside until a holder appears. A seekable layer's supplier reads such pieces from the origin.
+//!
+//! The planner keeps a [`Pieces`] for each task, a [`Parent`] for each link, and an [`InFlight`] for each requested piece.
+//!
+//! | File | Decides |
+//! |---|---|
+//! | `choice` | The holder that is asked for a piece, as a [`Choice`] under the lane's [`Terms`]. |
+//! | `fairness` | The window of each lane, so that one task's readers do not delay those of another. |
+//! | `crowd` | Whether a read waits for relays before it asks a seed. |
+//! | `stalled` | When a piece is requested again, and when a parent counts as hanging. |
+//! | `trade` | The pieces that each parent sends while no reader waits, and the order of a download's pieces. |
+//! | `zones` | The pieces that this peer imports from other zones. |
+//! | `disk` | The pieces that are held back while the disk is behind. |
+//! | `supplied` | The [`SpanRead`](supplied::SpanRead)s of a seekable layer, and the pieces that its supplier is told of. |
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -15,7 +38,9 @@ use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::tasks::{TaskNumber, Tasks, interleave_demands};
 use crate::pieces::turn::Turn;
 use crate::plan::ParentId;
-use crate::policy::{BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
+use crate::policy::{
+    BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, OVERDUE, PREHEAT_PATIENCE, QUIET, STALL_LOOKS, WAKE,
+};
 use crate::{Bits, plan};
 
 /// Pieces to ask of one parent in one message.
@@ -295,8 +320,7 @@ impl Planner {
 
     /// Requests to send now, highest lane first.
     pub fn next_requests(&mut self, now: Moment) -> Vec<Request> {
-        let limit = self.limits.silent;
-        let silent = |(id, parent): (&ParentId, &mut Parent)| parent.is_silent(now, limit).then_some(*id);
+        let silent = |(id, parent): (&ParentId, &mut Parent)| parent.is_silent(now).then_some(*id);
         self.hanging.extend(self.parents.iter_mut().filter_map(silent));
         self.requeue_overdue(now);
         self.leave_stalled(now);
@@ -306,7 +330,7 @@ impl Planner {
         let plan = |lane| self.plan_lane(lane, now, &mut requests);
         let readers_served = [Lane::Demand, Lane::Prefetch].into_iter().all(plan);
         let undisturbed = readers_served && !self.parents.values().any(Parent::is_urgent);
-        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= self.limits.preheat_patience);
+        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= PREHEAT_PATIENCE);
         if undisturbed || starved {
             let before = requests.len();
             let preheats_served = self.plan_lane(Lane::Preheat, now, &mut requests);
@@ -325,12 +349,12 @@ impl Planner {
     /// The time after which `next_requests` is to be called again even if nothing happens.
     pub fn next_wake(&self, now: Moment) -> Duration {
         let soon = match self.last_urgent {
-            Some(at) if now.since(at) < self.limits.quiet => (at + self.limits.quiet).since(now),
-            _ => self.limits.overdue,
+            Some(at) if now.since(at) < QUIET => (at + QUIET).since(now),
+            _ => OVERDUE,
         };
         let preheat = match self.queues[Lane::Preheat as usize].is_empty() {
             true => Duration::MAX,
-            false => self.limits.preheat_patience,
+            false => PREHEAT_PATIENCE,
         };
         let alone =
             self.alone_until.filter(|until| *until > now).map_or(Duration::MAX, |until| until.since(now));
@@ -340,8 +364,14 @@ impl Planner {
         soon.min(preheat).min(alone).min(stall).min(crowd).clamp(WAKE.start, WAKE.end)
     }
 
-    fn ask(&mut self, question: Question, now: Moment, out: &mut Vec<Request>) {
-        let Question { task, piece, parent, lane } = question;
+    fn ask(
+        &mut self,
+        (task, piece): (TaskNumber, u32),
+        parent: ParentId,
+        terms: Terms,
+        out: &mut Vec<Request>,
+    ) {
+        let Terms { lane, now, .. } = terms;
         let Some((key, state)) = self.tasks.by_id(task) else { return };
         state.replace(piece, PieceState::InFlight);
         state.streams.asked(piece);
@@ -351,12 +381,15 @@ impl Planner {
         self.asked.push_back(((task, piece), now));
         let chosen = self.parents.get_mut(&parent).expect("chosen from this map");
         chosen.asked(lane, state.weight(piece), now);
-        append(out, parent, key, lane, piece);
+        match out.iter_mut().find(|open| open.parent == parent && open.task == key && open.lane == lane) {
+            Some(request) => request.pieces.push(piece),
+            None => out.push(Request { parent, task: key, lane, pieces: vec![piece] }),
+        }
     }
 
     /// Whether background pieces may be requested, as far as containers are concerned.
     fn is_quiet(&self, now: Moment) -> bool {
-        now >= self.starts_end && self.last_urgent.is_none_or(|at| now.since(at) >= self.limits.quiet)
+        now >= self.starts_end && self.last_urgent.is_none_or(|at| now.since(at) >= QUIET)
     }
 
     fn terms(&self, lane: Lane, now: Moment) -> Terms {
@@ -390,7 +423,7 @@ impl Planner {
                 }
                 Choice::NoHolder => state.set_aside(piece, lane),
                 Choice::Parent(parent) => match state.waits_for_relays(piece, lane, now) {
-                    None => self.ask(Question { task: id, piece, parent, lane }, now, out),
+                    None => self.ask((id, piece), parent, terms, out),
                     Some(until) => {
                         self.crowd_until = Some(self.crowd_until.map_or(until, |other| other.min(until)));
                         blocked.push((id, piece));
@@ -426,23 +459,6 @@ impl Planner {
         if let Some(parent) = self.parents.get_mut(&flight.parent) {
             parent.forget(flight.lane, state.weight(piece));
         }
-    }
-}
-
-/// A piece that is asked of a parent now.
-#[derive(Clone, Copy)]
-struct Question {
-    task: TaskNumber,
-    piece: u32,
-    parent: ParentId,
-    lane: Lane,
-}
-
-fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, piece: u32) {
-    let open = out.iter_mut().find(|r| r.parent == parent && r.task == task && r.lane == lane);
-    match open {
-        Some(request) => request.pieces.push(piece),
-        None => out.push(Request { parent, task, lane, pieces: vec![piece] }),
     }
 }
 

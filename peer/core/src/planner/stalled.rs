@@ -8,7 +8,7 @@ use super::{InFlight, ParentId, Planner};
 use crate::pieces::owed::Unwanted;
 use crate::pieces::parent::Parent;
 use crate::pieces::tasks::TaskNumber;
-use crate::policy::{GIVEN_UP, STALL_LOOKS};
+use crate::policy::{GIVEN_UP, HANGS_IF_LATE, OVERDUE, STALL_LOOKS};
 
 impl Planner {
     /// Pieces that have come, and that these parents were asked for as well. The one that sent a piece is among them.
@@ -67,7 +67,7 @@ impl Planner {
     pub(super) fn note_late(&mut self, id: ParentId, now: Moment) {
         let Some(parent) = self.parents.get_mut(&id) else { return };
         parent.is_late(now);
-        if parent.hangs(now, self.limits.hanging) {
+        if parent.hangs(now) {
             self.hanging.insert(id);
         }
     }
@@ -77,7 +77,7 @@ impl Planner {
         let mut overdue = Vec::new();
         while let Some((key, since)) = self.asked.front() {
             let flight = self.in_flight.get(key).filter(|flight| flight.since == *since);
-            if flight.is_some() && now.since(*since) < self.limits.overdue {
+            if flight.is_some() && now.since(*since) < OVERDUE {
                 break;
             }
             overdue.extend(flight.map(|flight| (*key, flight.parent)));
@@ -89,9 +89,8 @@ impl Planner {
             self.unanswered.get_or_insert_with(|| (BTreeSet::new(), now)).0.insert(parent);
         }
         // It is this peer that nobody hears. To try all who have the same one after the other would take minutes.
-        let is_deaf = |(parents, since): &(BTreeSet<_>, _)| {
-            parents.len() > 1 && now.since(*since) >= self.limits.hanging
-        };
+        let is_deaf =
+            |(parents, since): &(BTreeSet<_>, _)| parents.len() > 1 && now.since(*since) >= HANGS_IF_LATE;
         if self.unanswered.as_ref().is_some_and(is_deaf) {
             let holders = overdue
                 .iter()

@@ -7,7 +7,7 @@ use d7y_types::rendezvous::NameHash;
 
 use super::*;
 use crate::pieces::owed::Unwanted;
-use crate::policy::{GIVEN_UP, HANGS, STALL, TWICE};
+use crate::policy::{GIVEN_UP, HANGS, HANGS_IF_SILENT, STALL, TWICE};
 
 const TASK: TaskId = Sha256Digest([7; 32]);
 const SEED: ParentId = ParentId(1);
@@ -74,7 +74,7 @@ fn a_preheat_ends_however_often_readers_want_something() {
     rig.planner.arrived(TASK, 1, rig.now);
     rig.want(&[20], Lane::Demand);
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![20])]);
-    rig.now += Limits::default().preheat_patience;
+    rig.now += PREHEAT_PATIENCE;
     assert_eq!(rig.asked(), [(SEED, Lane::Preheat, vec![2])], "however long one waits");
 }
 
@@ -86,8 +86,8 @@ fn a_preheat_passes_readers_whose_window_is_full_once_in_a_while() {
     rig.planner.arrived(TASK, 0, rig.now);
     rig.want(&[10, 11, 12, 13, 14, 15], Lane::Demand);
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![10, 11, 12, 13])], "the window is full");
-    assert!(rig.planner.next_wake(rig.now) <= Limits::default().preheat_patience);
-    rig.now += Limits::default().preheat_patience;
+    assert!(rig.planner.next_wake(rig.now) <= PREHEAT_PATIENCE);
+    rig.now += PREHEAT_PATIENCE;
     assert_eq!(rig.asked(), [(SEED, Lane::Preheat, vec![1])]);
 }
 
@@ -102,9 +102,9 @@ fn demand_overtakes_prefetch_and_background() {
     rig.planner.arrived(TASK, first, rig.now);
     assert_eq!(rig.asked(), [], "background waits until it is quiet");
     rig.planner.note_starts(rig.now + Duration::from_secs(3));
-    rig.now += Limits::default().quiet;
+    rig.now += QUIET;
     assert_eq!(rig.asked(), [], "and for the end of a start that reads only prefetched pieces");
-    rig.now += Limits::default().quiet / 2;
+    rig.now += QUIET / 2;
     assert_ne!(rig.asked_in_the_background(), first);
 }
 
@@ -129,7 +129,7 @@ fn what_a_lost_parent_owed_is_asked_of_another() {
     assert_eq!(rig.asked(), [(NODE, Lane::Demand, vec![12])]);
     rig.planner.remove_parent(NODE);
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![12])]);
-    rig.now += Limits::default().overdue;
+    rig.now += OVERDUE;
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![12])], "overdue: asked again");
 }
 
@@ -228,7 +228,7 @@ fn a_parent_that_is_late_gives_way_to_another() {
     let mut parents = Vec::new();
     for _ in 0..4 {
         parents.extend(rig.asked().into_iter().map(|(parent, _, _)| parent));
-        rig.now += Limits::default().overdue;
+        rig.now += OVERDUE;
     }
     assert_eq!(parents, [NODE, NODE, SEED, NODE]);
 }
@@ -267,7 +267,7 @@ fn a_parent_that_has_shown_nothing_is_thought_as_fast_as_the_fastest() {
 
 #[test]
 fn a_parent_that_does_not_answer_is_found_out_and_one_that_is_slow_is_not() {
-    let overdue = Limits::default().overdue;
+    let overdue = OVERDUE;
     for answers in [false, true] {
         let mut rig = Rig::new(20);
         rig.want(&[3], Lane::Demand);
@@ -316,7 +316,7 @@ fn a_reader_does_not_wait_for_a_parent_that_stalls() {
     assert_eq!(rig.asked(), [(other, Lane::Demand, vec![1])], "nor does the next one");
     rig.now += Duration::from_millis(1);
     [3, 1].into_iter().for_each(|piece| rig.planner.arrived(TASK, piece, rig.now));
-    rig.now += Limits::default().silent;
+    rig.now += HANGS_IF_SILENT;
     rig.asked();
     assert_eq!(rig.planner.take_hanging(), BTreeSet::from([NODE]), "it has not said a word");
 }
@@ -381,7 +381,7 @@ fn what_nobody_waits_for_any_more_is_not_unheld() {
     assert!(!rig.planner.has_unheld(TASK, Lane::Demand));
     rig.planner.add_parent(NODE, Role::Node, NameHash::of(""));
     rig.planner.set_holding(TASK, NODE, Bits::all(20));
-    rig.now += Limits::default().quiet;
+    rig.now += QUIET;
     assert_eq!(rig.asked(), [(NODE, Lane::Background, vec![3])], "it comes when it is had for nothing");
 }
 
@@ -391,7 +391,7 @@ fn a_parent_that_falls_silent_while_readers_wait_is_found_out_soon() {
     rig.want(&[3], Lane::Demand);
     rig.asked();
     for heard in [true, false] {
-        rig.now += Limits::default().silent - Duration::from_millis(1);
+        rig.now += HANGS_IF_SILENT - Duration::from_millis(1);
         rig.asked();
         assert!(rig.planner.take_hanging().is_empty());
         if heard {
@@ -435,7 +435,7 @@ fn who_hears_nothing_from_two_parents_leaves_all_that_have_the_same() {
     while left.is_empty() {
         asked.extend(rig.asked().into_iter().map(|(parent, _, _)| parent));
         left = rig.planner.take_hanging();
-        rig.now += Limits::default().overdue;
+        rig.now += OVERDUE;
     }
     assert_eq!(asked, [2, 3, 4].map(ParentId), "what one does not bring is asked of another");
     assert_eq!(left.len(), 19);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Lane, Moment, Role, TaskId};
 
-use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
+use super::{Choice, InFlight, ParentId, Planner, Request, choose};
 use crate::pieces::parent::Parent;
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::streams::{Seat, Streams};
@@ -71,8 +71,8 @@ impl Planner {
         tasks.iter().for_each(|task| self.check_import(*task, now));
         let tasks = self.allowed_by_disk(tasks, lane, now);
         let takes_turns = tasks.iter().any(|task| self.tasks.is_streamed(*task));
-        let window = self.window(lane);
-        let free = self.parents.iter().filter(|(_, parent)| parent.has_room(lane, 1, window));
+        let terms = self.terms(lane, now);
+        let free = self.parents.iter().filter(|(_, parent)| parent.has_room(lane, 1, terms.window));
         // What one did not bring in time is asked of another.
         let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue(), *id)).collect();
         free.sort_unstable();
@@ -80,11 +80,11 @@ impl Planner {
         for (_, _, id) in free {
             turns.clear();
             turns.extend(tasks.iter().copied());
-            while self.parents[&id].has_room(lane, 1, window)
+            while self.parents[&id].has_room(lane, 1, terms.window)
                 && let Some(task) = turns.pop_front()
             {
                 let Some(piece) = self.next_bulk(task, id, lane, now) else { continue };
-                self.ask(Question { task, piece, parent: id, lane }, now, out);
+                self.ask((task, piece), id, terms, out);
                 turns.insert(if takes_turns { turns.len() } else { 0 }, task);
             }
         }

@@ -1,15 +1,16 @@
 //! The planner's side of zones: pieces that no reader waits for enter a zone through its importers (`import`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{ParentId, Planner};
 use crate::Bits;
-use crate::pieces::import::{Import, ImportCheck, Progress, ZoneLinks};
+use crate::pieces::import::{Import, ImportCheck, Progress};
 use crate::pieces::parent::Parent;
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::tasks::TaskNumber;
+use crate::plan::Zoning;
 use crate::policy::{ALONE, BEHIND_RELAYS, GATHERING};
 
 /// The holders in this peer's zone that the count of a piece's copies does not describe.
@@ -25,14 +26,20 @@ impl Planner {
     }
 
     /// Sets the zones of a task's parents. Without any, all of them are near.
-    pub(crate) fn set_zone(&mut self, task: TaskId, links: Option<ZoneLinks>) {
+    pub(crate) fn set_zone(
+        &mut self,
+        task: TaskId,
+        zoning: Option<&Zoning>,
+        named: &BTreeSet<ParentId>,
+        link_at: impl Fn(&str) -> Option<ParentId>,
+    ) {
         let Some((_, state)) = self.tasks.get_mut(task) else { return };
-        if links.is_none() && state.zone.is_none() {
+        if zoning.is_none() && state.zone.is_none() {
             return;
         }
         let before: Vec<_> = state.holders.keys().map(|id| (*id, state.is_far(*id))).collect();
-        match links {
-            Some(links) => state.zone.get_or_insert_default().update(links),
+        match zoning {
+            Some(zoning) => state.zone.get_or_insert_default().update(zoning, named, link_at),
             None => state.zone = None,
         }
         for (id, was_far) in before {

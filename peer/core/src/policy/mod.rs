@@ -26,7 +26,7 @@ pub(crate) use self::read_ahead::*;
 pub use self::traces::*;
 
 /// The waits that follow from the one that is configured (`fetch.originFallbackAfter`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Policy {
     /// A node whose cluster shows no sign of giving what it needs for this long reads the origin itself.
     pub patience: Duration,
@@ -95,24 +95,13 @@ impl Policy {
     }
 }
 
-/// The windows and waits of the planner.
+/// The windows of the planner.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Bytes asked of one parent and not yet received, by lane. A demand waits behind at most the lower ones.
     pub window_bytes: [u64; Lane::COUNT],
     /// The lower lanes may have more under way at a fast parent: what it has shown to deliver in this time.
     pub window_time: Duration,
-    /// Background waits until no reader has wanted anything for this long.
-    pub quiet: Duration,
-    /// A preheat waits while something more urgent is under way, but not longer than this for its next window.
-    pub preheat_patience: Duration,
-    /// A piece asked for this long ago is asked of somebody else.
-    pub overdue: Duration,
-    /// A parent that was late this long ago, has not said a word since, and is late again, hangs.
-    pub hanging: Duration,
-    /// A parent that has not said a word for this long while readers wait hangs too: between two frames of a slow link less
-    /// passes.
-    pub silent: Duration,
 }
 
 impl Default for Limits {
@@ -120,14 +109,21 @@ impl Default for Limits {
         Self {
             window_bytes: [8 << 20, 512 << 10, 128 << 10, 128 << 10],
             window_time: Duration::from_millis(10),
-            quiet: Duration::from_secs(2),
-            preheat_patience: Duration::from_millis(250),
-            overdue: Duration::from_secs(5),
-            hanging: Duration::from_secs(5),
-            silent: Duration::from_secs(3),
         }
     }
 }
+
+/// Background waits until no reader has wanted anything for this long.
+pub const QUIET: Duration = Duration::from_secs(2);
+/// A preheat waits while something more urgent is under way, but not longer than this for its next window.
+pub const PREHEAT_PATIENCE: Duration = Duration::from_millis(250);
+/// A piece asked for this long ago is asked of somebody else.
+pub const OVERDUE: Duration = Duration::from_secs(5);
+/// A parent that was late this long ago, has not said a word since, and is late again, hangs.
+pub(crate) const HANGS_IF_LATE: Duration = Duration::from_secs(5);
+/// A parent that has not said a word for this long while readers wait hangs too: between two frames of a slow link less
+/// passes.
+pub(crate) const HANGS_IF_SILENT: Duration = Duration::from_secs(3);
 
 pub(crate) const ASK_AFTER: Duration = Duration::from_secs(1);
 
