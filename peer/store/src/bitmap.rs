@@ -142,12 +142,7 @@ impl Bitmap {
 /// The beginning of a file; what lies behind its end is zeros.
 fn read_padded(file: &File, bytes: usize) -> io::Result<Vec<u8>> {
     let mut out = vec![0u8; bytes];
-    let mut at = 0;
-    while at < bytes {
-        match file.read_at(&mut out[at..], at as u64)? {
-            0 => break,
-            n => at += n,
-        }
-    }
+    let stored = file.metadata()?.len().min(bytes as u64) as usize;
+    file.read_exact_at(&mut out[..stored], 0)?;
     Ok(out)
 }

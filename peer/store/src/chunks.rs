@@ -17,10 +17,7 @@ impl Layer {
 
     /// Reads the index where the layer has not been used for a while.
     pub fn chunks(&self) -> Result<Arc<[Chunk]>, StoreError> {
-        self.table.chunks(|| {
-            let chunks = LayerIndex::chunks_of(&self.sealed_index()?).map_err(TrustError::from)?;
-            Ok(chunks)
-        })
+        self.table.chunks(|| Ok(LayerIndex::chunks_of(&self.sealed_index()?).map_err(TrustError::from)?))
     }
 
     /// True where each chunk can be read from the origin by itself.

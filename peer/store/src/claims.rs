@@ -8,13 +8,14 @@ use d7y_chassis::durable::{self, Readers};
 use d7y_image::{Chunk, Codec};
 
 use crate::bitmap::Bitmap;
+use crate::disk::{BOOT, remove_if_exists};
 use crate::form::bits_of;
 
 /// Takes the bits of a task's directory for claims when another boot wrote them last; empty bits take their place.
 /// Within a boot, takes those for claims that only one of the two copies has. True when that is damage.
-pub(crate) fn set_aside(directory: &Path, boot: &str, forms: &[&str], chunks: usize) -> io::Result<bool> {
+pub(crate) fn set_aside(directory: &Path, forms: &[&str], chunks: usize) -> io::Result<bool> {
     let vouched = directory.join("boot");
-    let same_boot = fs::read_to_string(&vouched).is_ok_and(|last| last == boot);
+    let same_boot = fs::read_to_string(&vouched).is_ok_and(|last| last == *BOOT);
     let mut damaged = false;
     for form in forms {
         let (bits, claims) = (directory.join(bits_of(form)), directory.join(claims_of(form)));
@@ -24,7 +25,7 @@ pub(crate) fn set_aside(directory: &Path, boot: &str, forms: &[&str], chunks: us
         }
     }
     if !same_boot {
-        fs::write(vouched, boot)?;
+        fs::write(vouched, BOOT.as_bytes())?;
     }
     Ok(damaged)
 }
@@ -43,7 +44,7 @@ pub(crate) fn load(directory: &Path, form: &str, chunks: &[Chunk], valid: &Bitma
 
 /// Forgets on disk what is settled.
 pub(crate) fn end(directory: &Path, form: &str) -> io::Result<()> {
-    crate::disk::remove_if_exists(directory.join(claims_of(form)))
+    remove_if_exists(directory.join(claims_of(form)))
 }
 
 fn claims_of(form: &str) -> String {

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use d7y_chassis::obstacle::{self, DirectoryLock, Obstacle};
 use parking_lot::Mutex;
@@ -78,7 +79,8 @@ pub(crate) fn remove_if_exists(path: impl AsRef<Path>) -> io::Result<()> {
     }
 }
 
-pub(crate) fn boot_id() -> String {
+/// The id of this boot of the machine.
+pub(crate) static BOOT: LazyLock<String> = LazyLock::new(|| {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.map_or_else(|_| "unknown".into(), |id| id.trim().to_owned())
-}
+});

@@ -93,10 +93,9 @@ impl Unfinished {
 
     pub fn drop_where(&self, most: usize, is_to_go: impl Fn(TaskId, &Staging) -> bool) -> usize {
         let mut files = self.0.lock();
-        let idle = files.iter().filter(|(_, staging)| Arc::strong_count(staging) == 1);
-        let going = idle.filter(|(task, staging)| is_to_go(**task, staging)).map(|(task, _)| *task);
-        let going: Vec<_> = going.take(most).collect();
-        let gone: Vec<_> = going.iter().filter_map(|task| files.remove(task)).collect();
+        let going =
+            files.extract_if(|task, staging| Arc::strong_count(staging) == 1 && is_to_go(*task, staging));
+        let gone: Vec<_> = going.take(most).map(|(_, staging)| staging).collect();
         drop(files);
         gone.iter().for_each(|staging| staging.discard());
         gone.len()

@@ -78,9 +78,9 @@ pub struct Layer {
 }
 
 impl Layer {
-    /// Opens a layer's directory. `boot` names this boot of the machine: when another one wrote the bits last, what
+    /// Opens a layer's directory. When another boot of the machine wrote the bits last, what
     /// they say must be confirmed chunk by chunk.
-    pub(crate) fn open(directory: &Path, boot: &str, backlog: Arc<Backlog>) -> Result<Self, StoreError> {
+    pub(crate) fn open(directory: &Path, backlog: Arc<Backlog>) -> Result<Self, StoreError> {
         let at = |name: &str| directory.join(name);
         let sealed = fs::read(at("index")).map_err(StoreError::io(at("index")))?;
         let index = open_unchanged(&sealed)?;
@@ -92,7 +92,7 @@ impl Layer {
         let has_pack = !index.is_file()
             && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &sealed));
         let forms: &[&str] = if has_pack { &[DEVICE, PACK] } else { &[DEVICE] };
-        let bits_damaged = claims::set_aside(directory, boot, forms, index.chunks.len());
+        let bits_damaged = claims::set_aside(directory, forms, index.chunks.len());
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
         let form = |name| Form::open(directory, name, &index.chunks);
         let (device, pack) = (form(DEVICE)?, has_pack.then(|| form(PACK)).transpose()?);

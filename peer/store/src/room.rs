@@ -87,8 +87,7 @@ pub(crate) struct FreeSpace(Mutex<Option<Seen>>);
 #[derive(Debug, Clone, Copy)]
 struct Seen {
     at: Instant,
-    free_bytes: u64,
-    total_bytes: u64,
+    space: Space,
     written_bytes: u64,
 }
 
@@ -99,16 +98,13 @@ impl FreeSpace {
         let mut seen = self.0.lock();
         let is_stale = |seen: &Seen| seen.written_bytes >= LOOK_BYTES || seen.at.elapsed() >= LOOK_EVERY;
         if seen.as_ref().is_none_or(is_stale) {
-            let look = |Space { free_bytes, total_bytes }| Seen {
-                at: Instant::now(),
-                free_bytes: free_bytes.saturating_sub(unwritten()),
-                total_bytes,
-                written_bytes: 0,
-            };
-            *seen = Space::of(directory).map(look);
+            *seen = Space::of(directory).map(|mut space| {
+                space.free_bytes = space.free_bytes.saturating_sub(unwritten());
+                Seen { at: Instant::now(), space, written_bytes: 0 }
+            });
         }
         let Some(seen) = seen.as_mut() else { return false };
-        let short = seen.free_bytes < RESERVE_BYTES + seen.written_bytes + bytes;
+        let short = seen.space.free_bytes < RESERVE_BYTES + seen.written_bytes + bytes;
         if !short {
             seen.written_bytes += bytes;
         }
@@ -117,15 +113,16 @@ impl FreeSpace {
 
     /// The space as [`Self::is_short`] last found it, less the bytes written since.
     pub fn estimate(&self) -> Option<Space> {
-        let Seen { free_bytes, total_bytes, written_bytes, .. } = (*self.0.lock())?;
-        Some(Space { free_bytes: free_bytes.saturating_sub(written_bytes), total_bytes })
+        let Seen { space, written_bytes, .. } = (*self.0.lock())?;
+        Some(Space { free_bytes: space.free_bytes.saturating_sub(written_bytes), ..space })
     }
 
     /// Counts what was deleted as free until the next look: some file systems free it later, and more must not be deleted
     /// for that.
     pub fn freed(&self, bytes: u64) {
         if let Some(seen) = self.0.lock().as_mut() {
-            *seen = Seen { at: Instant::now(), free_bytes: seen.free_bytes + bytes, ..*seen };
+            seen.at = Instant::now();
+            seen.space.free_bytes += bytes;
         }
     }
 }

@@ -18,6 +18,7 @@ use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
 use crate::claims::replace;
+use crate::disk::BOOT;
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of};
 use crate::layer::Layer;
@@ -47,16 +48,12 @@ pub struct Scrubbed {
 impl Scrub {
     pub fn begin(store: &Arc<Store>, layer: &Arc<Layer>) -> Result<Self, StoreError> {
         let open = |name: &str| {
-            // Its record was hashed when it was loaded.
-            if layer.is_small() {
-                return layer
-                    .device_file()
-                    .try_clone()
-                    .map(Uncached::in_memory)
-                    .map_err(StoreError::io(layer.file(name)));
-            }
-            let path = layer.paths().device.with_file_name(name);
-            Uncached::open(&path).map_err(StoreError::io(path))
+            let opened = match layer.is_small() {
+                // Its record was hashed when it was loaded.
+                true => layer.device_file().try_clone().map(Uncached::in_memory),
+                false => Uncached::open(&layer.file(name)),
+            };
+            opened.map_err(StoreError::io(layer.file(name)))
         };
         let (device, pack) = (open(DEVICE)?, layer.has_pack().then(|| open(PACK)).transpose()?);
         Ok(Self { store: store.clone(), layer: layer.clone(), device, pack })
@@ -78,7 +75,7 @@ impl Scrub {
         }
         let reference = KeptReference::write(layer.reference());
         let unchecked = KeptReference::write_unchecked(layer.reference());
-        for (name, wanted) in [("reference.json", reference.as_slice()), ("boot", store.boot().as_bytes())] {
+        for (name, wanted) in [("reference.json", reference.as_slice()), ("boot", BOOT.as_bytes())] {
             let path = layer.file(name);
             let found = read(&path).map_err(StoreError::io(&path))?;
             if found != wanted {

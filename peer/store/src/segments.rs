@@ -48,14 +48,6 @@ pub(crate) struct Stored {
     pub record: Record,
 }
 
-/// The files that outlast the eviction of their segment.
-struct Survivors<'a> {
-    /// They survive as pinned files do, unless the disk is full.
-    spared: &'a HashSet<TaskId>,
-    /// The new places of those that were appended so far.
-    moved: Vec<Entry>,
-}
-
 impl Segments {
     /// Reads the tables, and no record.
     pub fn open(directory: PathBuf) -> Result<Self, StoreError> {
@@ -196,25 +188,20 @@ impl Segments {
             return Ok(None);
         };
         head.take_if(|head| *head == number);
-        let mut survivors = Survivors { spared, moved: Vec::new() };
-        if let Err(error) = self.move_survivors(number, &mut head, now, &mut survivors) {
-            // No task may lie in two places: removed from one, it would be back after a restart.
-            survivors.moved.into_iter().for_each(|entry| drop(self.erase(entry)));
-            return Err(error);
-        }
+        self.move_survivors(number, &mut head, now, spared)?;
         self.delete(number).map_err(StoreError::io(path))?;
         Ok(Some(before.saturating_sub(self.bytes())))
     }
 
     /// Survivors are all that is pinned or spared, and of the rest what was used, up to half: each eviction gets somewhere.
+    /// `spared` files survive as pinned files do, unless the disk is full.
     fn move_survivors(
         &self,
         number: u32,
         head: &mut Option<u32>,
         now: Moment,
-        survivors: &mut Survivors<'_>,
+        spared: &HashSet<TaskId>,
     ) -> Result<(), StoreError> {
-        let Survivors { spared, moved } = survivors;
         let Some(path) = self.path_of(number) else { return Ok(()) };
         let opened = SegmentFile::look(&path).and_then(|file| Ok((file.table()?, file)));
         let (table, file) = match opened.map_err(StoreError::io(&path)) {
@@ -228,7 +215,9 @@ impl Segments {
         let live: Vec<(Slot, Entry)> = table.into_iter().filter_map(live).collect();
         let unpinned = live.iter().filter(|(slot, entry)| !entry.is_pinned && !spared.contains(&slot.task));
         let mut spare_bytes = unpinned.map(|(slot, _)| u64::from(slot.bytes)).sum::<u64>() / 2;
-        let mut with_pins = BTreeSet::new();
+        let (mut with_pins, mut moved) = (BTreeSet::new(), Vec::new());
+        // No task may lie in two places: removed from one, it would be back after a restart.
+        let erase_old = |moved: &[Entry]| moved.iter().for_each(|entry| drop(self.erase(*entry)));
         for (slot, entry) in live {
             if !entry.is_pinned && !spared.contains(&slot.task) {
                 let left = spare_bytes.checked_sub(slot.bytes.into()).filter(|_| entry.is_used);
@@ -241,12 +230,15 @@ impl Segments {
             };
             match self.append(head, slot, &record, now) {
                 Ok(()) => moved.push(entry),
-                Err(error) if entry.is_pinned => return Err(error),
+                Err(error) if entry.is_pinned => {
+                    erase_old(&moved);
+                    return Err(error);
+                }
                 Err(_) => spare_bytes = 0,
             }
             with_pins.extend(head.filter(|_| entry.is_pinned));
         }
-        if with_pins.is_empty() { Ok(()) } else { self.sync(with_pins) }
+        if with_pins.is_empty() { Ok(()) } else { self.sync(with_pins).inspect_err(|_| erase_old(&moved)) }
     }
 
     fn append(

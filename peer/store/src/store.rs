@@ -1,8 +1,8 @@
 use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use d7y_types::Sha256Digest;
@@ -32,7 +32,6 @@ pub enum Recovered {
 pub struct Store {
     pub(crate) contents: Arc<Contents>,
     pub(crate) budget: Budget,
-    boot: String,
     /// True when files of this file system can share blocks.
     clones: bool,
     pub(crate) reused_bytes: AtomicU64,
@@ -45,10 +44,12 @@ impl Store {
     /// stays on disk; a lack of descriptors or memory is no layer's fault and keeps the store from opening.
     pub fn open(options: StoreOptions) -> Result<Self, StoreError> {
         let contents = Arc::new(Contents::open(options)?);
+        // A later read could fail for lack of descriptors.
+        LazyLock::force(&disk::BOOT);
         let [reused_bytes, damaged_chunks] = Default::default();
         let (budget, clones) =
             (Budget::new(&contents), disk::can_clone(&contents.options.directory.join("staging")));
-        let store = Self { contents, budget, boot: disk::boot_id(), clones, reused_bytes, damaged_chunks };
+        let store = Self { contents, budget, clones, reused_bytes, damaged_chunks };
         store.open_layers()?;
         Ok(store)
     }
@@ -64,10 +65,6 @@ impl Store {
         let layer = self.peek(digest)?;
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         Some(layer)
-    }
-
-    pub(crate) fn boot(&self) -> &str {
-        &self.boot
     }
 
     /// The directory in which others may keep what [`Budget::count_beside`] is told of.
@@ -144,19 +141,6 @@ impl Store {
         self.contents.noted(layer.writer().keep(number, forms))
     }
 
-    /// Keeps a chunk of a layer with a pack as release 0.5.0 did: a seed has only its frame.
-    #[cfg(feature = "testing")]
-    pub fn keep_compressed(
-        &self,
-        layer: &Layer,
-        number: u32,
-        frame: &[u8],
-        data: &[u8],
-    ) -> Result<(), StoreError> {
-        let data = self.keeps_devices().then_some(data);
-        self.keep_forms(layer, number, Forms { frame: Some(frame), data, may_discard: false })
-    }
-
     fn keep_forms(&self, layer: &Layer, number: u32, forms: Forms<'_>) -> Result<(), StoreError> {
         let (frame, data) = (forms.frame.unwrap_or_default(), forms.data.unwrap_or_default());
         if layer.is_small() {
@@ -179,10 +163,7 @@ impl Store {
     /// Makes a chunk readable from what is here of it: what an earlier boot wrote, a frame, or another layer.
     pub fn recover(&self, layer: &Layer, number: u32) -> Result<Recovered, StoreError> {
         layer.recheck().data(number)?;
-        if layer.has_data(number) {
-            return Ok(Recovered::Here);
-        }
-        if self.recover_frame(layer, number)? {
+        if layer.has_data(number) || self.recover_frame(layer, number)? {
             return Ok(Recovered::Here);
         }
         if self.take_duplicate(layer, number)? {
@@ -333,7 +314,7 @@ impl Store {
     }
 
     fn open_layer(&self, path: &Path) -> Result<Layer, StoreError> {
-        let layer = Layer::open(path, &self.boot, Backlog::new(&self.contents.buffer))?;
+        let layer = Layer::open(path, Backlog::new(&self.contents.buffer))?;
         match path == self.contents.layer_path(layer.digest()) {
             true => Ok(layer),
             false => Err(StoreError::Damaged { path: path.to_owned(), problem: "it holds another layer" }),
@@ -344,3 +325,5 @@ impl Store {
 mod commit;
 pub(crate) mod scratch;
 pub(crate) mod small;
+#[cfg(feature = "testing")]
+mod testing;

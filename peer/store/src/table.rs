@@ -72,9 +72,7 @@ impl Table {
     /// Lets go of the records, unless somebody works with them.
     pub fn rest(&self) {
         let Some(mut held) = self.held.try_lock() else { return };
-        if held.as_ref().is_some_and(|chunks| Arc::strong_count(chunks) == 1) {
-            *held = None;
-        }
+        held.take_if(|chunks| Arc::strong_count(chunks) == 1);
     }
 }
 

@@ -41,10 +41,8 @@ pub fn decode_chunk(chunk: &Chunk, frame: &[u8]) -> Result<Vec<u8>, VerifyError>
 /// The same without a copy, and in a pooled buffer.
 pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Verified<'a>, VerifyError> {
     let bytes = chunk.bytes() as usize;
-    if matches!(chunk.codec, Codec::Raw | Codec::Zstd) && chunk.bytes() > MAX_CHUNK_BYTES {
-        return Err(VerifyError::Decode(chunk.bytes()));
-    }
-    if frame.len() != chunk.frame_bytes as usize {
+    let is_too_long = matches!(chunk.codec, Codec::Raw | Codec::Zstd) && chunk.bytes() > MAX_CHUNK_BYTES;
+    if is_too_long || frame.len() != chunk.frame_bytes as usize {
         return Err(VerifyError::Decode(chunk.bytes()));
     }
     let data = match chunk.codec {

@@ -3,12 +3,11 @@
 //! The wall clock minus the uptime is the time of the boot. That value changes only when the clock is set, and by the same amount.
 
 use std::fmt;
-use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::disk;
+use crate::disk::BOOT;
 
 /// A smaller difference may come from reading the two clocks one after the other.
 const MIN_STEP: Duration = Duration::from_secs(5);
@@ -30,7 +29,6 @@ pub(crate) struct WallClock {
 
 impl WallClock {
     pub fn now() -> Self {
-        static BOOT: LazyLock<String> = LazyLock::new(disk::boot_id);
         let wall =
             SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
         Self { boot: BOOT.clone(), booted_at: wall - clock_gettime(ClockId::Boottime).tv_sec }

@@ -149,7 +149,6 @@ impl Backlog {
     /// Makes the first `confirmed` staged pieces those of a layer. The caller holds [`Self::pause`].
     pub fn commit(&self, confirmed: u32, kept: &Arc<Kept>) {
         self.change(|state, key| {
-            state.pieces.add_task(key);
             state.pieces.cut(key, confirmed, now());
             state.pieces.commit(key, kept.clone());
         });

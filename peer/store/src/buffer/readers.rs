@@ -70,10 +70,7 @@ impl Cursor {
     }
 
     fn set(&self, next: Option<u32>) {
-        self.backlog.change(|rules, key| {
-            rules.pieces.add_task(key);
-            rules.pieces.set_cursor(key, self.id, next);
-        });
+        self.backlog.change(|rules, key| rules.pieces.set_cursor(key, self.id, next));
     }
 }
 

@@ -138,12 +138,8 @@ impl ChunkWriter<'_> {
 
     /// The chunk is not readable until it has been fetched and written anew, in the same place.
     pub fn withdraw_data(&self, number: u32) -> Result<(), StoreError> {
-        if self
-            .layer
-            .version
-            .change(|| self.layer.device.bits.clear(number))
-            .map_err(StoreError::io(&self.layer.directory))?
-        {
+        let cleared = self.layer.version.change(|| self.layer.device.bits.clear(number));
+        if cleared.map_err(StoreError::io(&self.layer.directory))? {
             self.layer.kept.subtract(self.layer.chunk(number)?.bytes());
         }
         Ok(())

@@ -6,7 +6,7 @@ use d7y_image::{Codec, LayerIndex};
 
 use super::{Keep, PROVEN, REFERENCE, Staging};
 use crate::bitmap::Bitmap;
-use crate::disk::remove_if_exists;
+use crate::disk::{BOOT, remove_if_exists};
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of, needs_no_pack};
 use crate::reference::KeptReference;
@@ -15,7 +15,7 @@ impl Staging {
     /// Writes the index and the bits of the staged chunks that it confirms. What lies behind the first that it does not
     /// is cut off: offsets are running sums, and a byte left there could lie where the index says zeros.
     /// Returns the number of confirmed chunks.
-    pub(crate) fn settle(&self, index: &LayerIndex, sealed: &[u8], boot: &str) -> Result<u32, StoreError> {
+    pub(crate) fn settle(&self, index: &LayerIndex, sealed: &[u8]) -> Result<u32, StoreError> {
         let path = || StoreError::io(&self.directory);
         let same = {
             let pieces = self.pieces.lock();
@@ -42,7 +42,7 @@ impl Staging {
         // ext4 sends a file that was overwritten to the disk when it is closed, which waits if the disk is busy.
         remove_if_exists(self.directory.join(REFERENCE)).map_err(path())?;
         fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
-        fs::write(self.directory.join("boot"), boot).map_err(path())?;
+        fs::write(self.directory.join("boot"), BOOT.as_bytes()).map_err(path())?;
         fs::write(self.directory.join("index"), sealed).map_err(path())?;
         Ok(same as u32)
     }

@@ -69,12 +69,8 @@ impl Store {
             }));
         }
         let keep = Keep::Layer { is_mounted: self.contents.options.devices };
-        let staging = Staging::create(
-            self.contents.staging_path(&task.to_hex()),
-            content,
-            keep,
-            self.contents.staging_area(),
-        );
+        let directory = self.contents.staging_path(&task.to_hex());
+        let staging = Staging::create(directory, content, keep, self.contents.staging_area());
         self.contents.noted(staging.map(Staging::shared))
     }
 
@@ -132,25 +128,22 @@ impl Store {
         sealed: &[u8],
     ) -> Result<Arc<Layer>, StoreError> {
         let overhead = Layer::overhead_bytes(sealed.len(), index.chunks.len());
-        match self.budget.keep_to_limit(overhead, Some(index.layer)) {
-            // Chunks can be fetched again; without its index no container that needs the layer starts. When all else is in use the
-            // limit gives way to it.
-            Err(StoreError::Full(_)) => {
-                staging.shrink(overhead)?;
-                match self.budget.keep_to_limit(overhead, Some(index.layer)) {
-                    Ok(()) | Err(StoreError::Full(_)) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            other => other?,
+        let fits = || match self.budget.keep_to_limit(overhead, Some(index.layer)) {
+            Err(StoreError::Full(_)) => Ok(false),
+            kept => kept.map(|()| true),
+        };
+        // Chunks can be fetched again; without its index no container that needs the layer starts. When all else is in use the
+        // limit gives way to it.
+        if !fits()? {
+            staging.shrink(overhead)?;
+            fits()?;
         }
         staging.kept.add(overhead);
         // A piece that was written between the bits and the layer's taking over would get no bit.
         let (backlog, paused) = (&staging.backlog, staging.backlog.pause());
-        let confirmed = staging.settle(index, sealed, &self.boot)?;
+        let confirmed = staging.settle(index, sealed)?;
         let target = self.contents.layer_path(index.layer);
-        let layer =
-            Arc::new(Layer::open(&staging.directory, &self.boot, backlog.clone())?.moved_to(target.clone()));
+        let layer = Arc::new(Layer::open(&staging.directory, backlog.clone())?.moved_to(target.clone()));
         layer.version.inherit(&staging.version);
         layer.note_written((0..layer.chunk_count()).filter(|number| layer.shareable().get(*number)));
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
