@@ -303,12 +303,16 @@ fn url(at: &str) -> String {
 
 const MIRRORS: &str = "registry-mirrors";
 
-/// Docker's file with `first` and then the mirrors other than the peer; as its owner wrote it where that is no change.
-fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
+/// Parses Docker's `daemon.json`, which may be empty.
+pub(crate) fn docker_settings(text: &str) -> Result<Map<String, Value>> {
     let json = text.trim_start_matches('\u{feff}');
     let json = if json.trim().is_empty() { "{}" } else { json };
-    let mut settings: Map<String, Value> =
-        serde_json::from_str(json).context("the file is not a JSON object (Docker allows no comments)")?;
+    serde_json::from_str(json).context("the file is not a JSON object (Docker allows no comments)")
+}
+
+/// Docker's file with `first` and then the mirrors other than the peer; as its owner wrote it where that is no change.
+fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
+    let mut settings = docker_settings(text)?;
     let key = settings
         .keys()
         .find(|key| key.eq_ignore_ascii_case(MIRRORS))

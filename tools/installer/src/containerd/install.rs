@@ -49,9 +49,8 @@ pub struct Prepared {
     /// The imported files that change too.
     imports: Vec<Import>,
     links: Vec<Link>,
-    image_fs: Option<PathBuf>,
-    /// What lies on the disk that is to be measured.
-    root: PathBuf,
+    /// The directory that containerd measures, and what lies on the disk that is to be measured.
+    image_fs: Option<(PathBuf, PathBuf)>,
 }
 
 impl Installation {
@@ -84,8 +83,8 @@ impl Installation {
                 in_effect(&effective, &self.imports(&document))?;
             }
         }
-        let image_fs = self.stanza.image_fs_directory(&document);
-        Ok(Prepared { path, old, document, imports, links, image_fs, root: self.stanza.root().to_owned() })
+        let image_fs = self.stanza.image_fs_directory(&document).zip(Some(self.stanza.root().to_owned()));
+        Ok(Prepared { path, old, document, imports, links, image_fs })
     }
 
     /// The same for the file without the stanza. With `keep_plugin`, existing containers can still use d7y.
@@ -120,15 +119,7 @@ impl Installation {
                 "a file that containerd's configuration imports sets the snapshotter to {NAME:?}; remove the setting from that file"
             );
         }
-        Ok(Prepared {
-            path,
-            old,
-            document,
-            imports,
-            links,
-            image_fs: None,
-            root: self.stanza.root().to_owned(),
-        })
+        Ok(Prepared { path, old, document, imports, links, image_fs: None })
     }
 
     /// Reduces `config_path` to one directory if `narrow` is set, and otherwise restores the user's value. `path` is the main file.
@@ -210,8 +201,8 @@ impl Prepared {
 
     pub fn write(self) -> Result<Outcome> {
         self.files().iter().try_for_each(|(path, _)| file_to_replace(path).map(drop))?;
-        if let Some(directory) = &self.image_fs {
-            make_image_fs(directory, &self.root)
+        if let Some((directory, root)) = &self.image_fs {
+            make_image_fs(directory, root)
                 .with_context(|| format!("cannot create {}", directory.display()))?;
         }
         let (changes, mut backup) = (self.changes(), None);

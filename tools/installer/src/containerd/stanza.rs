@@ -128,21 +128,17 @@ impl CriSettings {
 impl Stanza {
     pub fn new(containerd: Version, socket: &Path, root: &Path) -> Result<Self> {
         ensure!(containerd >= OLDEST, "containerd {containerd} is too old: d7y needs {OLDEST} or newer");
-        let (socket, root) = (absolute(socket)?, absolute(root)?);
-        let platform = format!("linux/{}", architecture()?);
-        let disable_annotations = pulls::disable_annotations(containerd, &Document::empty());
-        let uses_transfer_service = disable_annotations == Some(true);
-        let user_namespaces = UserNamespaces::Unknown;
-        Ok(Self {
+        let stanza = Self {
             containerd,
-            user_namespaces,
-            disable_annotations,
-            uses_transfer_service,
+            user_namespaces: UserNamespaces::Unknown,
+            disable_annotations: None,
+            uses_transfer_service: false,
             raises_timeouts: true,
-            socket,
-            root,
-            platform,
-        })
+            socket: absolute(socket)?,
+            root: absolute(root)?,
+            platform: format!("linux/{}", architecture()?),
+        };
+        Ok(stanza.beside(&Document::empty()))
     }
 
     /// Adapts the stanza to the way in which a containerd with these settings pulls.
@@ -301,13 +297,10 @@ impl Stanza {
 
     /// A list of one's own replaces containerd's, so overlayfs must be named beside d7y.
     fn unpack(&self, document: &mut Document) -> Result<()> {
-        let named = |document: &Document, snapshotter: &str| {
-            entries(document.get(UNPACK)).any(|name| name.as_deref() == Some(snapshotter))
-        };
         if document.get(UNPACK).is_none() {
             document.push(UNPACK, &[("platform", &self.platform), ("snapshotter", "overlayfs")])?;
         }
-        if !named(document, NAME) {
+        if !unpacked_for(document).contains(&NAME) {
             document.push(UNPACK, &[("platform", &self.platform), ("snapshotter", NAME)])?;
         }
         Ok(())
@@ -346,8 +339,8 @@ pub fn deselect(document: &mut Document, before: &Document) -> Result<()> {
 /// The reverse of [`Stanza::apply`], but for the file's version. What d7y has replaced is as in `before` again.
 pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
     deselect(document, before)?;
-    let named: Vec<_> = entries(document.get(UNPACK)).flatten().collect();
-    match named == ["overlayfs", NAME] && before.get(UNPACK).is_none() {
+    let is_ours = unpacked_for(document) == ["overlayfs", NAME] && before.get(UNPACK).is_none();
+    match is_ours {
         true => document.remove(UNPACK),
         false => document.remove_tables(UNPACK, "snapshotter", NAME),
     }
@@ -361,14 +354,9 @@ pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
 }
 
 /// The snapshotter of each entry, however the array is written.
-fn entries(item: Option<&Item>) -> impl Iterator<Item = Option<String>> {
-    let tables = item.and_then(Item::as_array_of_tables).into_iter().flatten();
-    let inline = item.and_then(Item::as_array).into_iter().flatten();
-    let of_tables = tables.map(|table| table.get("snapshotter").and_then(Item::as_str));
-    let of_inline = inline.map(|value| {
-        value.as_inline_table().and_then(|table| table.get("snapshotter")).and_then(Value::as_str)
-    });
-    of_tables.chain(of_inline).map(|name| name.map(str::to_owned)).collect::<Vec<_>>().into_iter()
+fn unpacked_for(document: &Document) -> Vec<&str> {
+    let entries = (0_usize..).map_while(|at| document.get(UNPACK)?.get(at));
+    entries.filter_map(|entry| entry.get("snapshotter")?.as_str()).collect()
 }
 
 /// Version 1 calls plugins `cri`, later ones by their whole name.

@@ -11,10 +11,10 @@ pub const DEFAULT_SNAPSHOTTER: &str = "/etc/d7y/snapshotter.yaml";
 
 /// The peer's configuration file.
 pub const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
-pub(super) const DEFAULT_KUBELET: &str = "/var/lib/kubelet/config.yaml";
+const DEFAULT_KUBELET: &str = "/var/lib/kubelet/config.yaml";
 
 /// Exit codes: 0 if no check failed (there may be warnings), 1 otherwise.
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Parser, Clone, Debug)]
 pub struct Args {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Text)]

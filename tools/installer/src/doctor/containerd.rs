@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Mend, VERIFIERS};
 use super::machine::{Machine, PluginState};
 use super::settings::{Settings, is_forbidden};
 use super::{Args, DEFAULT_SNAPSHOTTER, hosts, kata, pods, storage, system};
@@ -15,7 +15,6 @@ use crate::containerd::{self, Document, NAME as PLUGIN, Registries, Stanza, User
 const VERSION: &str = "containerd.version";
 const CONFIG: &str = "containerd.config";
 const REGISTRIES: &str = "containerd.registries";
-const VERIFIERS: &str = "containerd.verifiers";
 const RUNNING: &str = "containerd.running";
 const KUBELET: &str = "kubelet.images";
 
@@ -105,40 +104,26 @@ fn versioned(
         }
     };
     let found = Check::ok(VERSION, format!("{} is version {version}", args.containerd.display()));
-    let effective = containerd::dump(&args.containerd, &args.containerd_config);
-    let registries = effective.as_ref().ok().and_then(|effective| registries(args, settings, effective));
-    let kata =
-        effective.as_ref().map(|effective| kata::check(effective, settings, machine)).unwrap_or_default();
-    let verifiers = effective
-        .as_ref()
-        .ok()
-        .and_then(|effective| verifiers(args, settings, (version, upgrade), effective));
-    let hosts = effective.as_ref().map(|effective| {
-        let (config, layout, install) =
-            (&*args.containerd_config, args.layout.as_ref(), install(args, settings));
-        let restart = Mend::run(format!("systemctl restart {}", args.containerd_unit()));
-        let due_restart = is_restart_due(args, settings).then_some(restart);
-        hosts::Hosts { version, config, effective, layout, install, due_restart }.check()
-    });
-    let hosts = hosts.unwrap_or_default();
-    let disk = effective.as_ref().ok().zip(args.layout.as_ref());
-    let disk =
-        disk.and_then(|(effective, layout)| storage::beside(settings, machine, &layout.root_in(effective)));
-    let configured =
-        effective.and_then(|effective| configured(args, settings, &stanza.beside(&effective), effective));
-    let configured = configured.unwrap_or_else(|error| {
+    let unusable = |error: anyhow::Error| {
         let (path, program) = (args.containerd_config.display(), args.containerd.display());
         let mend = Mend::run(format!("sudoedit {path} && {program} --config {path} config dump"));
         Check::failed(CONFIG, format!("{error:#}"), mend)
-    });
-    [found, configured]
-        .into_iter()
-        .chain(verifiers)
-        .chain(hosts)
-        .chain(registries)
-        .chain(kata)
-        .chain(disk)
-        .collect()
+    };
+    let effective = &match containerd::dump(&args.containerd, &args.containerd_config) {
+        Ok(effective) => effective,
+        Err(error) => return vec![found, unusable(error)],
+    };
+    let configured = configured(args, settings, &stanza.beside(effective), effective.clone());
+    let mut checks = vec![found, configured.unwrap_or_else(unusable)];
+    checks.extend(verifiers(args, settings, (version, upgrade), effective));
+    let (config, layout, install) = (&*args.containerd_config, args.layout.as_ref(), install(args, settings));
+    let restart = Mend::run(format!("systemctl restart {}", args.containerd_unit()));
+    let due_restart = is_restart_due(args, settings).then_some(restart);
+    checks.extend(hosts::Hosts { version, config, effective, layout, install, due_restart }.check());
+    checks.extend(registries(args, settings, effective));
+    checks.extend(kata::check(effective, settings, machine));
+    checks.extend(layout.and_then(|layout| storage::beside(settings, machine, &layout.root_in(effective))));
+    checks
 }
 
 /// Whether the images of pods pass containerd's image verifiers. Nothing if there are none.
@@ -240,27 +225,24 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
     if let Some(directory) = args.layout.as_ref().and_then(|layout| layout.data_directory.as_ref()) {
         effective.set(&["root"], &*directory.to_string_lossy())?;
     }
-    if stanza.image_fs_directory(&effective).is_some_and(|directory| is_forbidden(&directory)) {
-        return Ok(Check::ok(CONFIG, format!("{path} selects d7y")));
-    }
-    if let Some(directory) = stanza.image_fs_directory(&effective).filter(|directory| !directory.is_dir()) {
+    let root = &settings.snapshotter.root_directory;
+    let measured = stanza.image_fs_directory(&effective).filter(|directory| !is_forbidden(directory));
+    let problem = measured.and_then(|directory| image_fs(&directory, root));
+    Ok(problem.unwrap_or_else(|| Check::ok(CONFIG, format!("{path} selects d7y"))))
+}
+
+/// Warns unless the `directory` that containerd 1.x measures is on the disk of the snapshotter's `root`.
+fn image_fs(directory: &Path, root: &Path) -> Option<Check> {
+    if !directory.is_dir() {
         let detail = format!("{} is missing: the kubelet sees no disk space for images", directory.display());
-        return Ok(Check::warning(CONFIG, detail, Mend::run(format!("mkdir -p {}", directory.display()))));
+        return Some(Check::warning(CONFIG, detail, Mend::run(format!("mkdir -p {}", directory.display()))));
     }
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
-    let root = &settings.snapshotter.root_directory;
-    if let Some(directory) = stanza.image_fs_directory(&effective)
-        && device(root).is_some_and(|of_d7y| device(&directory) != Some(of_d7y))
-    {
+    (device(directory) != Some(device(root)?)).then(|| {
         let (directory, root) = (directory.display(), root.display());
         let detail = format!("the kubelet measures the disk of {directory}, but the images are in {root}");
-        return Ok(Check::warning(
-            CONFIG,
-            detail,
-            Mend::run(format!("rmdir {directory} && ln -s {root} {directory}")),
-        ));
-    }
-    Ok(Check::ok(CONFIG, format!("{path} selects d7y")))
+        Check::warning(CONFIG, detail, Mend::run(format!("rmdir {directory} && ln -s {root} {directory}")))
+    })
 }
 
 /// Says whatever is not as `d7y containerd config` has it by default: the stanza must name this snapshotter.

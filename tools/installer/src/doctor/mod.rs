@@ -34,11 +34,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use d7y_command::output::{Form, Output};
+use clap::Parser;
 use d7y_fuse::mounts::IdMappedMounts;
 use serde::Serialize;
 
-use args::DEFAULT_KUBELET;
 pub use args::{Args, DEFAULT_PEER, DEFAULT_SNAPSHOTTER};
 use check::{Check, Mend, State};
 pub use check::{IMAGES_AT_RISK, VERIFIERS};
@@ -79,25 +78,13 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         advise_kubectl(&mut checks);
     }
     let report = Report::new(checks);
-    let form = if args.output == Output::Json { Form::Json } else { Form::Text };
-    form.print(&serde_json::to_value(&report)?, &report.text())?;
+    args.output.print(&serde_json::to_value(&report)?, &report.text())?;
     Ok(ExitCode::from(report.exit_code()))
 }
 
 /// Runs all checks but the trial sandbox. Without a layout, those of containerd and the kubelet are left out.
 pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
-    let args = Args {
-        output: Output::Text,
-        peer: DEFAULT_PEER.into(),
-        snapshotter: DEFAULT_SNAPSHOTTER.into(),
-        containerd_config: crate::containerd::DEFAULT_CONFIG.into(),
-        containerd: crate::containerd::DEFAULT_PROGRAM.into(),
-        kubelet_config: DEFAULT_KUBELET.into(),
-        registry: Vec::new(),
-        no_sandbox: true,
-        layout: None,
-        is_uninstalling: false,
-    };
+    let args = Args::try_parse_from(["doctor", "--no-sandbox"])?;
     let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout.clone()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut checks = runtime.block_on(examine(&args, &ThisMachine));
@@ -132,7 +119,7 @@ fn is_about_containerd(check: &Check) -> bool {
 
 /// What containerd is to be told of containers with user namespaces on this machine.
 pub fn user_namespaces(root: &Path, snapshotter: &Path) -> UserNamespaces {
-    let driver = settings::driver(snapshotter);
+    let driver = settings::snapshotter_in(snapshotter).driver;
     let config = d7y_snapshotter::Config { driver, root_directory: root.into(), ..Default::default() };
     user_namespaces_of(&config)
 }

@@ -91,29 +91,24 @@ pub fn parse(text: &str) -> Result<Value> {
 }
 
 fn is_masked(written: &Value, masked: &Value) -> bool {
-    match (written, masked) {
-        (Value::Object(written), _) => written.iter().any(|(key, value)| is_masked(value, &masked[key])),
-        (Value::Array(written), Value::Array(masked)) => {
-            written.iter().zip(masked).any(|(w, m)| is_masked(w, m))
-        }
-        (Value::String(written), Value::String(masked)) => {
-            !written.is_empty() && written != masked && has_mask(masked)
-        }
-        _ => false,
-    }
+    secret_values(written, masked).into_iter().filter_map(Value::as_str).any(|text| !text.is_empty())
 }
 
 /// The paths of the `{fromFile: PATH}` values that are secrets. Other values, such as public keys, may be readable.
 fn secret_files(written: &Value, masked: &Value) -> Vec<PathBuf> {
+    let files = secret_values(written, masked).into_iter().filter_map(|value| value["fromFile"].as_str());
+    files.map(PathBuf::from).collect()
+}
+
+/// The parts of `written` in whose place `masked` has a mask.
+fn secret_values<'a>(written: &'a Value, masked: &Value) -> Vec<&'a Value> {
     match (written, masked) {
-        (Value::Object(_), Value::String(masked)) if has_mask(masked) => {
-            written["fromFile"].as_str().map(PathBuf::from).into_iter().collect()
-        }
+        (_, Value::String(text)) if has_mask(text) && written != masked => vec![written],
         (Value::Object(written), _) => {
-            written.iter().flat_map(|(key, value)| secret_files(value, &masked[key])).collect()
+            written.iter().flat_map(|(key, value)| secret_values(value, &masked[key])).collect()
         }
         (Value::Array(written), Value::Array(masked)) => {
-            written.iter().zip(masked).flat_map(|(w, m)| secret_files(w, m)).collect()
+            written.iter().zip(masked).flat_map(|(w, m)| secret_values(w, m)).collect()
         }
         _ => Vec::new(),
     }

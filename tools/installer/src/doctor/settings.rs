@@ -3,8 +3,8 @@ use std::path::{Path, PathBuf};
 use d7y_chassis::config::{self, DaemonArgs};
 use d7y_chassis::{DaemonConfig, DaemonName};
 use d7y_peer::Role;
-use d7y_snapshotter::config::DriverChoice;
 
+use super::args::DEFAULT_SNAPSHOTTER;
 use super::check::{Check, Mend};
 
 /// What the daemons of this node are told, and in which files.
@@ -57,19 +57,13 @@ impl Settings {
 }
 
 /// The snapshotter's; the default one where the file is not there or faulty.
-pub fn driver(snapshotter: &Path) -> DriverChoice {
-    let name = d7y_snapshotter::DAEMON.name;
-    load::<d7y_snapshotter::Config>("config.snapshotter", name, snapshotter, &mut Vec::new()).driver
+pub fn snapshotter_in(file: &Path) -> d7y_snapshotter::Config {
+    load("config.snapshotter", d7y_snapshotter::DAEMON.name, file, &mut Vec::new())
 }
 
 /// The installed snapshotter's configuration, or the defaults.
 pub fn snapshotter() -> d7y_snapshotter::Config {
-    load(
-        "config.snapshotter",
-        d7y_snapshotter::DAEMON.name,
-        Path::new("/etc/d7y/snapshotter.yaml"),
-        &mut Vec::new(),
-    )
+    snapshotter_in(Path::new(DEFAULT_SNAPSHOTTER))
 }
 
 /// Whether this user lacks the right to read the file.

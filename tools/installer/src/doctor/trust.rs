@@ -1,6 +1,6 @@
 //! Whether nodes can use what seeds have made of layers.
 
-use d7y_identity::Identity;
+use d7y_identity::{Identity, PublicKey};
 use d7y_peer::Role;
 use d7y_peer::status::StatusView;
 
@@ -23,7 +23,7 @@ pub fn check(settings: &Settings, identity: &Identity, running: Option<&StatusVi
         });
     }
     let listed = trust.public_keys.iter().map(|key| key.to_ascii_lowercase());
-    let known: Vec<String> = listed.chain(of_cluster.iter().map(|key| hex(key))).collect();
+    let known: Vec<String> = listed.chain(of_cluster.iter().map(|key| PublicKey(*key).to_string())).collect();
     let alone = config.seeds.is_empty() && config.scheduler.address.is_empty() && !config.manager.is_set();
     match untrusted(settings, &known, running) {
         Some(check) => Some(check),
@@ -72,8 +72,4 @@ fn untrusted(settings: &Settings, known: &[String], running: Option<&StatusView>
 fn fetch_key(settings: &Settings) -> Mend {
     let file = settings.peer.index_trust.signing_key_file.display();
     Mend::run(format!("scp -p FIRST-HOST:{file} {file} && {RESTART}  # where `d7y cluster init` was run"))
-}
-
-fn hex(key: &[u8]) -> String {
-    key.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -27,6 +27,7 @@ const STAND_DOWN_AFTER: Duration = Duration::from_secs(60);
 const UNSUPPORTED_CHECKS: u32 = 15;
 
 /// Times are durations since the agent's start.
+#[derive(Default)]
 pub struct Converger {
     seat: Seat,
     times: Times,
@@ -54,7 +55,7 @@ pub struct Converger {
     refusal: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Times {
     pub check_interval: Duration,
     /// The startup taint is removed at this time in any case.
@@ -133,24 +134,7 @@ struct Failure {
 
 impl Converger {
     pub fn new(seat: Seat, times: Times) -> Self {
-        Self {
-            seat,
-            times,
-            host: None,
-            has_succeeded: false,
-            was_member: false,
-            failure: None,
-            last_run: Duration::ZERO,
-            next_run: Duration::ZERO,
-            next_restart: Duration::ZERO,
-            pause: FIRST_PAUSE,
-            is_unconfirmed: false,
-            must_rest: false,
-            stand_down_at: None,
-            has_begun_warm_up: false,
-            tainted_for: None,
-            refusal: None,
-        }
+        Self { seat, times, pause: FIRST_PAUSE, ..Self::default() }
     }
 
     pub fn next(&mut self, facts: &Facts, now: Duration) -> Step {

@@ -15,6 +15,7 @@ use super::membership::{self, Membership, Owner};
 use super::state::State;
 use super::status::Status;
 use crate::kubernetes::release::Release;
+use crate::setup::overlay;
 
 pub const OTHER_SECRET: &str =
     "d7y was installed on this host with another cluster's secret. Run `d7y uninstall` on it first.";
@@ -247,13 +248,14 @@ impl<'a> Installer<'a> {
 
     fn peer_settings(&self, node: &Value) -> Result<Value> {
         let mut peer = super::topology::settings_of(node);
-        merge(&mut peer, self.settings.peer_config.clone());
+        overlay(&mut peer, &self.settings.peer_config);
         if let Some(path) = &self.settings.peer_config_file {
             let text =
                 std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
             // The parser's message would quote the file, which holds secrets.
             let settings = serde_saphyr::from_str::<Value>(&text).ok().filter(Value::is_object);
-            merge(&mut peer, settings.with_context(|| format!("{} is not a YAML mapping", path.display()))?);
+            let settings = settings.with_context(|| format!("{} is not a YAML mapping", path.display()))?;
+            overlay(&mut peer, &settings);
         }
         Ok(peer)
     }
@@ -297,16 +299,4 @@ fn write_keys(key: Option<&str>, index_key: Option<&str>) -> Result<()> {
 
 fn parse_json(text: &str) -> Result<Value> {
     Ok(serde_json::from_str(text)?)
-}
-
-/// Merges mappings key by key. Any other value of `over` replaces that of `base`.
-fn merge(base: &mut Value, over: Value) {
-    match (base, over) {
-        (Value::Object(base), Value::Object(over)) => {
-            for (key, value) in over {
-                merge(base.entry(key).or_insert(Value::Null), value);
-            }
-        }
-        (base, over) => *base = over,
-    }
 }

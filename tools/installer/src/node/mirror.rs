@@ -4,7 +4,6 @@
 mod entry;
 mod usage;
 
-use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -27,8 +26,6 @@ const METRICS_PORT: u16 = 4002;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer that starts or restarts is not worth a warning.
 const START_TIME: Duration = Duration::from_secs(30);
-/// Kubernetes deletes Events after an hour.
-const REPEAT_INTERVAL: Duration = Duration::from_mins(30);
 
 #[derive(clap::Args, Debug)]
 pub struct MirrorArgs {
@@ -136,7 +133,6 @@ async fn report(
     mut listing: watch::Receiver<Listing>,
     interval: Duration,
 ) {
-    let mut reported: HashMap<&str, (String, Instant)> = HashMap::new();
     let mut listed: Option<(Instant, Usage)> = None;
     loop {
         let node = status.node().await;
@@ -167,11 +163,7 @@ async fn report(
             }
         }
         for (reason, message) in warnings {
-            if reported.get(reason).is_none_or(|(old, at)| *old != message || at.elapsed() > REPEAT_INTERVAL)
-            {
-                status.warn(reason, &message).await;
-                reported.insert(reason, (message, Instant::now()));
-            }
+            status.warn(reason, &message).await;
         }
         drop(tokio::time::timeout(interval, listing.changed()).await);
     }

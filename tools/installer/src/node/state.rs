@@ -1,8 +1,6 @@
 //! The states that the agent reports in its Node's condition.
 
-use crate::kubernetes::release::UNINSTALL_FAILED;
-
-/// The reason in the Node's condition.
+/// The reason in the Node's condition. Users see the names of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
     Starting,
@@ -25,21 +23,8 @@ pub enum State {
 }
 
 impl State {
-    pub fn reason(self) -> &'static str {
-        match self {
-            Self::Starting => "Starting",
-            Self::Waiting => "Waiting",
-            Self::Halted => "Halted",
-            Self::Installing => "Installing",
-            Self::Ready => "Ready",
-            Self::Disconnected => "Disconnected",
-            Self::Unhealthy => "Unhealthy",
-            Self::Tainted => "Tainted",
-            Self::Unsupported => "Unsupported",
-            Self::Failed => "Failed",
-            Self::Uninstalling => "Uninstalling",
-            Self::UninstallFailed => UNINSTALL_FAILED,
-        }
+    pub fn reason(self) -> String {
+        format!("{self:?}")
     }
 
     pub fn event_type(self) -> &'static str {
@@ -47,5 +32,24 @@ impl State {
             Self::Starting | Self::Waiting | Self::Installing | Self::Ready | Self::Uninstalling => "Normal",
             _ => "Warning",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State::*;
+    use crate::kubernetes::release::UNINSTALL_FAILED;
+
+    #[test]
+    fn reasons_keep_their_names() {
+        let usual = [Starting, Waiting, Installing, Ready, Uninstalling];
+        assert_eq!(
+            usual.map(|it| it.reason()),
+            ["Starting", "Waiting", "Installing", "Ready", "Uninstalling"]
+        );
+        let faults = [Halted, Disconnected, Unhealthy, Tainted, Unsupported, Failed];
+        let names = ["Halted", "Disconnected", "Unhealthy", "Tainted", "Unsupported", "Failed"];
+        assert_eq!(faults.map(|it| it.reason()), names);
+        assert_eq!(UninstallFailed.reason(), UNINSTALL_FAILED);
     }
 }

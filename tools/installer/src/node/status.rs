@@ -182,7 +182,7 @@ impl<'a> Status<'a> {
         if old["reason"] == state.reason() {
             eprintln!("d7y: {}: {message}", state.reason());
         } else {
-            self.event(state.event_type(), state.reason(), &message).await;
+            self.event(state.event_type(), &state.reason(), &message).await;
         }
         Ok(())
     }

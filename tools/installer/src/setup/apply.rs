@@ -98,10 +98,7 @@ fn start_daemons(plan: &Plan, journal: &mut Journal, report: &mut Report) -> Res
             })
         })?;
     }
-    for edit in &plan.edits {
-        report.change(edit);
-        journal.apply(edit)?;
-    }
+    journal.apply_all(&plan.edits, report)?;
     let mut outdated = Vec::new();
     for daemon in &plan.daemons {
         outdated.extend(is_outdated(plan, daemon)?.then_some(*daemon));

@@ -13,6 +13,7 @@ use super::report::Report;
 use super::state::State;
 use super::systemd;
 use crate::containerd::{self, DockerService, NAME, Unsupported, Version};
+use crate::mirror::docker_settings;
 
 pub const UNIT: &str = "docker";
 /// The first Docker Engine that d7y supports with the containerd image store.
@@ -38,7 +39,7 @@ impl Docker {
         let Some(service) = DockerService::detect(root) else { return Ok(None) };
         let context = || format!("cannot use {}", service.config.display());
         let text = containerd::read(&service.config).with_context(context)?;
-        let settings = parse(text.as_deref().unwrap_or_default()).with_context(context)?;
+        let settings = docker_settings(text.as_deref().unwrap_or_default()).with_context(context)?;
         Ok(Some(Self { root: root.to_owned(), service, text, settings }))
     }
 
@@ -70,7 +71,7 @@ impl Docker {
         let mut edits = Vec::new();
         if self.uses_d7y() {
             let backup = containerd::read(&self.backup())?;
-            let before = backup.as_deref().map(parse).transpose()?;
+            let before = backup.as_deref().map(docker_settings).transpose()?;
             let settings = restored(self.settings.clone(), before.as_ref());
             let content = match backup.filter(|_| before.as_ref() == Some(&settings)) {
                 Some(text) if text.is_empty() && !self.service.config.is_symlink() => Content::Absent,
@@ -185,10 +186,7 @@ impl Docker {
 pub fn apply(edits: &[Edit], journal: &mut Journal, report: &mut Report) -> Result<()> {
     let restart_docker = needs_restart(edits);
     State { restart_docker, ..State::load() }.save(journal)?;
-    for edit in edits {
-        report.change(edit);
-        journal.apply(edit)?;
-    }
+    journal.apply_all(edits, report)?;
     if restart_docker {
         report.restart(UNIT);
         systemd::restart(UNIT)?;
@@ -224,15 +222,6 @@ fn restored(mut settings: Settings, before: Option<&Settings>) -> Settings {
         }
     }
     settings
-}
-
-fn parse(text: &str) -> Result<Settings> {
-    match text.trim_start_matches('\u{feff}').trim() {
-        "" => Ok(Settings::new()),
-        json => {
-            serde_json::from_str(json).context("the file is not a JSON object (Docker allows no comments)")
-        }
-    }
 }
 
 fn print(settings: &Settings) -> String {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use d7y_fuse::mounts;
 
+use super::report::Report;
 use crate::containerd::file_to_replace;
 
 const TEXT_MODE: u32 = 0o644;
@@ -117,6 +118,11 @@ enum Old {
 impl Journal {
     pub fn apply(&mut self, edit: &Edit) -> Result<()> {
         self.write(edit, &edit.target()?).with_context(|| format!("cannot {edit}"))
+    }
+
+    /// Reports each edit before it is applied.
+    pub fn apply_all(&mut self, edits: &[Edit], report: &mut Report) -> Result<()> {
+        edits.iter().inspect(|edit| report.change(edit)).try_for_each(|edit| self.apply(edit))
     }
 
     fn write(&mut self, edit: &Edit, target: &Path) -> io::Result<()> {

@@ -39,6 +39,7 @@ use plan::Plan;
 use report::Report;
 pub use request::Args;
 use request::{Request, Role};
+pub use settings::overlay;
 use state::State;
 pub use volatile::SAVED_SETTINGS;
 

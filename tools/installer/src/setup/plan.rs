@@ -39,6 +39,7 @@ pub const UNITS: [(&str, &str, &str); 5] = [
     ("d7y-manager.service", "d7y-manager", include_str!("../../../../deploy/systemd/d7y-manager.service")),
 ];
 
+#[derive(Default)]
 pub struct Plan {
     /// d7y's own files that must change.
     pub edits: Vec<Edit>,
@@ -66,20 +67,9 @@ impl Plan {
         let uses_containerd = request.has(Role::Node) && !request.args.no_containerd;
         let layout = uses_containerd.then(|| Layout::detect(root)).transpose()?;
         layout.as_ref().map(Layout::require_writable).transpose()?;
-        let mut plan = Self {
-            store_move: None,
-            interrupted_move: None,
-            edits: Vec::new(),
-            daemons: request.daemons(),
-            switch: None,
-            runtime_edits: Vec::new(),
-            docker_edits: Vec::new(),
-            peer: d7y_peer::Config::default(),
-            snapshotter: d7y_snapshotter::Config::default(),
-            warnings: Vec::new(),
-            root: root.to_owned(),
-            programs: program_directory(root, source)?,
-        };
+        let programs = program_directory(root, source)?;
+        let mut plan =
+            Self { daemons: request.daemons(), root: root.to_owned(), programs, ..Self::default() };
         let configurations = plan.configurations(request, layout.as_ref())?;
         let proxy = layout.as_ref().and_then(|layout| proxy::edit(root, &layout.socket, &mut plan.warnings));
         let edits = [plan.programs(source), plan.units(), configurations, Vec::from_iter(proxy)];

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use d7y_command::output::{Form, Output};
+use d7y_command::output::Output;
 use serde::Serialize;
 
 use crate::containerd::Unsupported;
@@ -91,8 +91,7 @@ impl Report {
         let planned = self.changes.iter().filter(|_| self.is_dry_run);
         let lines = planned.chain([&self.message]).chain(&self.next).filter(|_| code == 0);
         let text: String = lines.map(|line| format!("{line}\n")).collect();
-        let form = if output == Output::Json { Form::Json } else { Form::Text };
-        form.print(&serde_json::to_value(&self)?, &text)?;
+        output.print(&serde_json::to_value(&self)?, &text)?;
         Ok(ExitCode::from(code))
     }
 }

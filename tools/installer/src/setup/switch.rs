@@ -251,10 +251,7 @@ impl Switch {
         let Layout { unit, kubelet_unit, kubelet, .. } = &self.layout;
         let (to_restart, mut outdated) = (self.to_restart(edits), self.outdated(edits));
         State { to_restart: outdated.clone(), ..State::load() }.save(journal)?;
-        for edit in edits {
-            report.change(edit);
-            journal.apply(edit)?;
-        }
+        journal.apply_all(edits, report)?;
         if !edits.is_empty() {
             systemd::systemctl(&["daemon-reload"])?;
         }

@@ -238,14 +238,9 @@ impl Host {
              [Install]\nWantedBy=multi-user.target\n",
             self.programs.display()
         );
-        for edit in self
-            .own_program()?
-            .into_iter()
-            .chain(Edit::needed(vec![Edit::new(uninstall_unit(), Content::Text(text))])?)
-        {
-            report.change(&edit);
-            Journal::default().apply(&edit)?;
-        }
+        let mut edits = self.own_program()?;
+        edits.extend(Edit::needed(vec![Edit::new(uninstall_unit(), Content::Text(text))])?);
+        Journal::default().apply_all(&edits, report)?;
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", "--now", UNINSTALL_UNIT])
     }
@@ -288,10 +283,7 @@ impl Host {
         if uninstall_unit().exists() {
             systemctl(&["disable", UNINSTALL_UNIT])?;
         }
-        for edit in self.files() {
-            report.change(&edit);
-            journal.apply(&edit)?;
-        }
+        journal.apply_all(&self.files(), report)?;
         if systemd::is_running() {
             // After a failure, the limits of the empty slice stay until the next boot.
             let _ = systemctl(&["revert", "--no-reload", d7y_snapshotter::volumes::SLICE]);

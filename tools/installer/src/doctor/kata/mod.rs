@@ -198,41 +198,20 @@ fn firecracker(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> O
 
 fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Option<Check> {
     let (shared_fs, file) = config.get("hypervisor", "shared_fs");
-    match (rootfs, shared_fs.and_then(Item::as_str)?) {
-        (Rootfs::Share, "none") => {
-            let detail = format!(
-                "{name} gets `rootfs: share` but has no virtio-fs; enable that, or give it a disk in vm.runtimes"
-            );
-            return Some(Check::warning(
-                VIRTIO_FS,
-                detail,
-                Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
-            ));
-        }
-        (_, "none") => {
-            let detail = format!(
-                "{name} has no virtio-fs, so a container that falls back from `{rootfs}` to `share` does not start, for example on a layer that containerd unpacked"
-            );
-            return Some(Check::warning(
-                VIRTIO_FS,
-                detail,
-                Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
-            ));
-        }
-        (Rootfs::Share, "virtio-fs-nydus") => {
-            let detail = format!(
-                "{name} gets `rootfs: share` through nydusd, which is untested with d7y; use virtiofsd, in virtio_fs_daemon too"
-            );
-            return Some(Check::warning(
-                VIRTIO_FS,
-                detail,
-                Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
-            ));
-        }
-        (Rootfs::Share, "virtio-fs") => {}
+    let detail = match (rootfs, shared_fs.and_then(Item::as_str)?) {
+        (Rootfs::Share, "none") => format!(
+            "{name} gets `rootfs: share` but has no virtio-fs; enable that, or give it a disk in vm.runtimes"
+        ),
+        (_, "none") => format!(
+            "{name} has no virtio-fs, so a container that falls back from `{rootfs}` to `share` does not start, for example on a layer that containerd unpacked"
+        ),
+        (Rootfs::Share, "virtio-fs-nydus") => format!(
+            "{name} gets `rootfs: share` through nydusd, which is untested with d7y; use virtiofsd, in virtio_fs_daemon too"
+        ),
+        (Rootfs::Share, "virtio-fs") => return virtiofsd_arguments(name, config),
         _ => return None,
-    }
-    virtiofsd_arguments(name, config)
+    };
+    Some(Check::warning(VIRTIO_FS, detail, Mend::set("shared_fs = \"virtio-fs\"", file, APPLY)))
 }
 
 fn virtiofsd_arguments(name: &str, config: &KataConfig) -> Option<Check> {

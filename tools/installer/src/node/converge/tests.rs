@@ -253,7 +253,7 @@ fn a_bad_upgrade_stops_at_its_first_nodes_which_retry_ever_more_slowly() {
             "{seed}: {runs:?}"
         );
         let states = BTreeSet::from_iter(cluster.states().iter().map(|state| state.reason()));
-        assert_eq!(states, ["Failed", "Halted"].into());
+        assert_eq!(states, ["Failed", "Halted"].map(String::from).into());
     }
 }
 

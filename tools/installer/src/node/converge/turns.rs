@@ -10,7 +10,7 @@ const ROLLOUT_PREFIX: &str = "d7y-node-";
 const REPAIR_PREFIX: &str = "d7y-repair-";
 
 /// One node's part in a rollout.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Seat {
     pub node: String,
     pub revision: String,
