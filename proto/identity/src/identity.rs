@@ -5,7 +5,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 use d7y_chassis::metrics::{Flag, Registry};
 use d7y_chassis::quotas::Party;
@@ -18,7 +17,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
 use crate::join::{self, Registrar};
-use crate::keys::{DOOR, IdentityError, Keys, Proof};
+use crate::keys::{DOOR, IdentityError, Keys, Proof, keep_reloading};
 use crate::membership::Membership;
 use crate::secret::ClusterSecret;
 use crate::socket::Socket;
@@ -26,8 +25,6 @@ use crate::standing::{Revocable, Standing};
 use crate::stream::{Stream, explained, revoked};
 use issued::State;
 
-/// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(10);
 /// The first byte of whoever speaks TLS (RFC 8446, 5.1: handshake). No other protocol here begins with it.
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -35,6 +32,7 @@ const TLS_HANDSHAKE: u8 = 22;
 #[derive(Clone)]
 pub struct Identity(Arc<Inner>);
 
+#[derive(Default)]
 struct Inner {
     name: Arc<str>,
     components: Vec<Component>,
@@ -97,22 +95,6 @@ impl Caller {
     }
 }
 
-impl Inner {
-    fn new(name: &str, components: &[Component], config: ClusterConfig, standing: Arc<Standing>) -> Self {
-        Self {
-            name: name.into(),
-            components: components.to_vec(),
-            config,
-            keys: RwLock::default(),
-            changing: Mutex::default(),
-            standing,
-            keeping: Mutex::default(),
-            kept_as_of_ms: AtomicU64::default(),
-            renew_now: Notify::new(),
-        }
-    }
-}
-
 impl Identity {
     /// Reads the cluster's secret. Without one only what `listens` on a loopback address, or is told to, speaks with anybody.
     /// A name in its certificate comes before `name`.
@@ -136,8 +118,9 @@ impl Identity {
         let keys = proof.map(|proof| Keys::new(proof, renewed, config, components, standing.clone()));
         let keys = keys.transpose()?;
         let certified = keys.as_ref().and_then(|keys| keys.name.clone());
-        let inner = Inner::new(certified.as_deref().unwrap_or(name), components, config.clone(), standing);
-        Ok(Self(Arc::new(Inner { keys: RwLock::new(keys.map(Arc::new)), ..inner })))
+        let (name, keys) = (certified.as_deref().unwrap_or(name).into(), RwLock::new(keys.map(Arc::new)));
+        let (components, config) = (components.to_vec(), config.clone());
+        Ok(Self(Arc::new(Inner { name, components, config, keys, standing, ..Inner::default() })))
     }
 
     /// Like [`Self::open`], for a peer that may also run a scheduler. Only a host with the cluster secret may do that: it can
@@ -157,7 +140,7 @@ impl Identity {
     /// Speaks unencrypted, with anybody.
     pub fn unencrypted(name: &str) -> Self {
         let config = ClusterConfig { plaintext: true, ..ClusterConfig::default() };
-        Self(Arc::new(Inner::new(name, &[], config, Arc::default())))
+        Self(Arc::new(Inner { name: name.into(), config, ..Inner::default() }))
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -198,20 +181,8 @@ impl Identity {
 
     /// Takes over a changed secret, for as long as it is polled. Connections that there are go on.
     pub async fn watch(self) {
-        let mut problem = String::new();
-        loop {
-            tokio::time::sleep(LOOK).await;
-            let looking = self.clone();
-            let looked = tokio::task::spawn_blocking(move || looking.look_again()).await;
-            let now = match looked {
-                Ok(Err(error)) => error.to_string(),
-                _ => String::new(),
-            };
-            if now != problem && !now.is_empty() {
-                tracing::warn!("failed to reload the cluster credentials; keeping the previous ones: {now}");
-            }
-            problem = now;
-        }
+        let failure = "failed to reload the cluster credentials; keeping the previous ones";
+        keep_reloading(move || self.look_again(), failure).await;
     }
 
     fn look_again(&self) -> Result<(), IdentityError> {

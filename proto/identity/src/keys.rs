@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::{CryptoProvider, ring};
@@ -18,12 +19,14 @@ use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
 use crate::host_key::{HostKey, PublicKey};
 use crate::membership::Membership;
-use crate::secret::{ClusterSecret, Credentials, anchor};
+use crate::secret::{ClusterSecret, anchor};
 use crate::standing::Standing;
 use crate::verifier::ComponentVerifier;
 
 /// The ALPN of the door for hosts that join or renew.
 pub(crate) const DOOR: &[u8] = b"d7y-join/1";
+/// How often the files are looked at.
+const LOOK: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
@@ -81,12 +84,7 @@ impl Proof {
         let files = config.files();
         match files.iter().filter(|file| !file.as_os_str().is_empty()).count() {
             0 => Ok(cluster_file(&config.secret_file)?.map(|file| Self::ClusterFile(Box::new(file)))),
-            3 => {
-                let read = |file: &Path| {
-                    std::fs::read(file).map_err(|error| IdentityError::Unreadable(file.to_owned(), error))
-                };
-                Ok(Some(Self::Files([read(files[0])?, read(files[1])?, read(files[2])?])))
-            }
+            3 => Ok(Some(Self::Files([read(files[0])?, read(files[1])?, read(files[2])?]))),
             _ => Err(IdentityError::Incomplete),
         }
     }
@@ -105,6 +103,36 @@ impl Proof {
             Self::Files(_) => None,
         }
     }
+}
+
+/// Calls `reload` regularly, for as long as it is polled. Each new error is logged once, after the words of `failure`.
+pub(crate) async fn keep_reloading(
+    reload: impl Fn() -> Result<(), IdentityError> + Clone + Send + 'static,
+    failure: &'static str,
+) {
+    let mut problem = String::new();
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let reloading = tokio::task::spawn_blocking(reload.clone());
+        let now = match reloading.await {
+            Ok(Err(error)) => error.to_string(),
+            _ => String::new(),
+        };
+        if now != problem && !now.is_empty() {
+            tracing::warn!("{failure}: {now}");
+        }
+        problem = now;
+    }
+}
+
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
+    std::fs::read(path).map_err(|error| IdentityError::Unreadable(path.to_owned(), error))
+}
+
+/// The certificates in `pem`, which is the content of `path`. There is at least one.
+pub(crate) fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| IdentityError::NoPem(path.to_owned()))
 }
 
 /// Nothing where there is no such file, or nothing secret in it.
@@ -170,10 +198,10 @@ impl Keys {
 
 impl Shown {
     fn by(secrets: &[ClusterSecret], components: &[Component]) -> io::Result<Self> {
-        let Credentials { certificate, key } =
-            secrets[0].credentials(components).map_err(io::Error::other)?;
+        let key = HostKey::generate();
+        let certificate = secrets[0].certify_daemon(key.public(), components).map_err(io::Error::other)?;
         let authorities: Vec<_> = secrets.iter().map(ClusterSecret::public).collect();
-        Ok(Self { chain: vec![certificate], key, authorities: anchors(&authorities)? })
+        Ok(Self { chain: vec![certificate], key: key.pkcs8().into(), authorities: anchors(&authorities)? })
     }
 
     fn issued(
@@ -195,16 +223,11 @@ impl Shown {
         config: &ClusterConfig,
         components: &[Component],
     ) -> Result<Self, IdentityError> {
-        let unusable = |path: &Path| IdentityError::NoPem(path.to_owned());
-        let certificates = |text: &[u8], path| {
-            let found = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-            found.ok().filter(|found| !found.is_empty()).ok_or_else(|| unusable(path))
-        };
         let chain = certificates(chain, &config.certificate)?;
         if let Some(missing) = unnamed(&chain[0], components) {
             return Err(IdentityError::Unnamed(config.certificate.clone(), missing));
         }
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable(&config.key))?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| IdentityError::NoPem(config.key.clone()))?;
         Ok(Self { chain, key, authorities: certificates(authorities, &config.authority)? })
     }
 

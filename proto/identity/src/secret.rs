@@ -6,7 +6,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PKCS_ED25519, SanType, date_time_ymd,
 };
 use ring::hmac;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 
 use crate::component::{Component, HostTerms, cluster_name};
 use crate::host_key::{HostKey, PublicKey, SecretError, bytes};
@@ -20,12 +20,6 @@ const LAST_DATE: Duration = Duration::from_secs(253_402_300_799);
 /// What the authority of a cluster is made of: 32 bytes, written as 64 hex digits.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret([u8; 32]);
-
-/// What a member shows of itself.
-pub(crate) struct Credentials {
-    pub certificate: CertificateDer<'static>,
-    pub key: PrivateKeyDer<'static>,
-}
 
 impl ClusterSecret {
     pub fn generate() -> Self {
@@ -71,12 +65,12 @@ impl ClusterSecret {
     }
 
     /// For a daemon on a host that has the secret: without a name, and without an end.
-    pub(crate) fn credentials(&self, components: &[Component]) -> Result<Credentials, rcgen::Error> {
-        let key = HostKey::generate();
-        Ok(Credentials {
-            certificate: self.sign(key.public(), &member(components)?)?,
-            key: key.pkcs8().into(),
-        })
+    pub(crate) fn certify_daemon(
+        &self,
+        key: PublicKey,
+        components: &[Component],
+    ) -> Result<CertificateDer<'static>, rcgen::Error> {
+        self.sign(key, &member(components)?)
     }
 
     /// For a host that has joined, until a time since 1970. It has no beginning that a slow clock could be before.

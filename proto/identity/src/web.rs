@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
@@ -14,12 +13,9 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
 use crate::component::Component;
 use crate::identity::{Identity, speaks_tls};
-use crate::keys::{IdentityError, provider, web_acceptor};
+use crate::keys::{IdentityError, certificates, keep_reloading, provider, read, web_acceptor};
 use crate::socket::Socket;
 use crate::stream::Stream;
-
-/// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(10);
 
 /// TLS where it is spoken: with a certificate of one's own, else with the one that the cluster's secret gives.
 pub struct Web {
@@ -87,37 +83,24 @@ impl Web {
     /// Takes over renewed files, for as long as it is polled.
     pub async fn watch(self: Arc<Self>) {
         let Some(files) = self.files.clone() else { return std::future::pending().await };
-        let mut problem = String::new();
-        loop {
-            tokio::time::sleep(LOOK).await;
-            let files = files.clone();
-            let now = match tokio::task::spawn_blocking(move || Own::read(&files)).await {
-                Ok(Ok(own)) if self.own.read().as_ref().is_none_or(|before| before.read != own.read) => {
-                    *self.own.write() = Some(own);
-                    tracing::info!("reloaded the HTTPS certificate");
-                    String::new()
-                }
-                Ok(Err(error)) => error.to_string(),
-                _ => String::new(),
-            };
-            if now != problem && !now.is_empty() {
-                tracing::warn!("failed to reload the HTTPS certificate; keeping the previous one: {now}");
+        let reload = move || {
+            let own = Own::read(&files)?;
+            if self.own.read().as_ref().is_none_or(|before| before.read != own.read) {
+                *self.own.write() = Some(own);
+                tracing::info!("reloaded the HTTPS certificate");
             }
-            problem = now;
-        }
+            Ok(())
+        };
+        keep_reloading(reload, "failed to reload the HTTPS certificate; keeping the previous one").await;
     }
 }
 
 impl Own {
     fn read(files: &[PathBuf; 2]) -> Result<Self, IdentityError> {
-        let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| IdentityError::Unreadable(path.clone(), error))
-        };
         let read = [read(&files[0])?, read(&files[1])?];
-        let unusable = |at: usize| IdentityError::NoPem(files[at].clone());
-        let chain = CertificateDer::pem_slice_iter(&read[0]).collect::<Result<Vec<_>, _>>();
-        let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| unusable(0))?;
-        let key = PrivateKeyDer::from_pem_slice(&read[1]).map_err(|_| unusable(1))?;
+        let chain = certificates(&read[0], &files[0])?;
+        let key =
+            PrivateKeyDer::from_pem_slice(&read[1]).map_err(|_| IdentityError::NoPem(files[1].clone()))?;
         Ok(Self { read, acceptor: web_acceptor(chain, key).map_err(IdentityError::Certificate)? })
     }
 }

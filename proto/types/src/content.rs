@@ -19,7 +19,7 @@ pub enum Content {
 }
 
 /// One version of a file.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileRef {
     /// Its place at an origin of any kind, without user, password and fragment.
     pub url: String,
@@ -250,18 +250,7 @@ const IMPORT: &str = "import://cluster/";
 
 impl FileRef {
     pub fn new(url: String, version: FileVersion) -> Self {
-        let (ignored_parameters, tag, application, title) = Default::default();
-        Self {
-            url,
-            ignored_parameters,
-            tag,
-            application,
-            version,
-            digest: None,
-            is_private: false,
-            is_proxied: false,
-            title,
-        }
+        Self { url, version, ..Self::default() }
     }
 
     /// The names in a URL's query that say nothing of the content, sorted: these, and those of a signature.
