@@ -7,6 +7,7 @@
 use std::io;
 
 use crate::build::gzip::{Inlet, most_inlets};
+use crate::fields::Fields;
 use crate::frames::{skippable, skippable_frame};
 
 /// The most uncompressed bytes from one to the next, in layers of up to 8 GiB: decoded in half a second. The index of so much has 40 KiB or more, and a checkpoint
@@ -153,11 +154,9 @@ impl Checkpoints {
         let plain = zstd::bulk::decompress(skippable(frames, SKIPPABLE)?, MOST_BYTES).ok()?;
         let (mut rest, mut all) = (&*plain, Vec::<Checkpoint>::new());
         while !rest.is_empty() {
-            let (numbers, behind) = rest.split_at_checked(8 * 8)?;
-            let (numbers, _) = numbers.as_chunks();
-            let number = |at: usize| u64::from_le_bytes(numbers[at]);
-            let (window, behind) = behind.split_at_checked(usize::try_from(number(4)).ok()?)?;
-            rest = behind;
+            let numbers = Fields::take(&mut rest, 8 * 8)?;
+            let number = |at: usize| numbers.u64(8 * at);
+            let window = Fields::take(&mut rest, usize::try_from(number(4)).ok()?)?.0;
             let file = RestOfFile { bytes: number(2), is_large: number(3) == 1 };
             let place = Place {
                 tar_offset: number(0),

@@ -161,20 +161,14 @@ impl LayerIndex {
 
     /// About how many bytes an index takes in memory once it is decoded, as its header says: for who has to make room.
     pub fn decoded_bytes(header: &[u8; INDEX_HEADER_BYTES]) -> u64 {
-        let (words, _) = header.as_chunks::<4>();
-        let [chunks, bootstrap] = [3, 21].map(|word| u64::from(u32::from_le_bytes(words[word])));
+        let [chunks, bootstrap] = [12, 84].map(|at| u64::from(Fields(header).u32(at)));
         chunks * size_of::<Chunk>() as u64 + bootstrap
     }
 
     /// The chunks of a sealed index, without the rest of it.
-    pub fn chunks_of(sealed: &[u8]) -> Result<Vec<Chunk>, IndexError> {
-        let mut input = Input(sealed);
-        let header: [u8; INDEX_HEADER_BYTES] = input.array()?;
-        let (words, _) = header.as_chunks::<4>();
-        if &header[..8] != MAGIC || !VERSIONS.contains(&u32::from_le_bytes(words[2])) {
-            return Err(IndexError::Magic);
-        }
-        decode_chunks(&mut input, u32::from_le_bytes(words[3]) as usize)
+    pub fn chunks_of(mut sealed: &[u8]) -> Result<Vec<Chunk>, IndexError> {
+        let count = take_header(&mut sealed)?.u32(12);
+        take_chunks(&mut sealed, count as usize)
     }
 
     /// The samples in a sealed index, without the rest of it; none where it is malformed.
@@ -224,28 +218,23 @@ impl LayerIndex {
             return Err(IndexError::Limit("index bytes"));
         }
         let body = sealed.len().checked_sub(TRAILER_BYTES).ok_or(IndexError::Length("trailer"))?;
-        let mut input = Input(&sealed[..body]);
-        if input.take(8)? != MAGIC || !VERSIONS.contains(&input.u32()?) {
-            return Err(IndexError::Magic);
-        }
-        let chunk_count = input.u32()? as usize;
-        let layer = Sha256Digest(input.array()?);
-        let diff_id = Sha256Digest(input.array()?);
-        let implied_count = input.u32()? as usize;
-        let bootstrap_bytes = input.u32()? as usize;
-        let stored_bytes = input.u32()? as usize;
-        let padding = input.u32()?;
+        let mut input = &sealed[..body];
+        let header = take_header(&mut input)?;
+        let [layer, diff_id] = [16, 48].map(|at| Sha256Digest(header.array(at)));
+        let [chunk_count, implied_count, bootstrap_bytes, stored_bytes] =
+            [12, 80, 84, 88].map(|at| header.u32(at) as usize);
+        let padding = header.u32(92);
         if u64::from(padding) >= BLOCK_BYTES {
             return Err(IndexError::Limit("padding"));
         }
         if bootstrap_bytes > MAX_BOOTSTRAP_BYTES {
             return Err(IndexError::Limit("bootstrap bytes"));
         }
-        let chunks = decode_chunks(&mut input, chunk_count)?;
-        let implied = input.take(implied_count.checked_mul(8).ok_or(IndexError::Limit("implied"))?)?;
+        let chunks = take_chunks(&mut input, chunk_count)?;
+        let implied = take(&mut input, implied_count.checked_mul(8).ok_or(IndexError::Limit("implied"))?)?;
         let implied = implied.as_chunks::<8>().0.iter().map(|raw| u64::from_le_bytes(*raw)).collect();
-        let stored = input.take(stored_bytes)?;
-        if !input.0.is_empty() {
+        let stored = take(&mut input, stored_bytes)?;
+        if !input.is_empty() {
             return Err(IndexError::Length("bytes after the bootstrap"));
         }
         let bootstrap = zstd::bulk::decompress(stored, bootstrap_bytes).map_err(IndexError::Bootstrap)?;
@@ -253,17 +242,14 @@ impl LayerIndex {
             return Err(IndexError::Length("bootstrap"));
         }
         let (samples, checkpoints) = (Samples::behind(stored), Checkpoints::behind(stored));
+        let trace = LayerTrace::behind(stored, chunk_count as u32);
         Ok(Self {
-            layer,
-            diff_id,
-            chunks,
             implied,
-            bootstrap,
             padding,
             samples,
             checkpoints,
-            spans: Spans::default(),
-            trace: LayerTrace::behind(stored, chunk_count as u32),
+            trace,
+            ..Self::new(layer, diff_id, chunks, bootstrap)
         })
     }
 }
@@ -285,15 +271,23 @@ pub fn decode_span_in<B: DerefMut<Target = [u8]>>(
 
 /// The bootstrap as it is stored, with the frames behind it.
 fn stored_in(sealed: &[u8]) -> Option<&[u8]> {
-    let (words, _) = sealed.get(..INDEX_HEADER_BYTES)?.as_chunks::<4>();
-    let [chunks, implied, stored] = [3, 20, 22].map(|word| u32::from_le_bytes(words[word]) as usize);
+    let header = Fields(sealed.get(..INDEX_HEADER_BYTES)?);
+    let [chunks, implied, stored] = [12, 80, 88].map(|at| header.u32(at) as usize);
     let at = INDEX_HEADER_BYTES + chunks.checked_mul(CHUNK_RECORD_BYTES)?.checked_add(implied * 8)?;
     sealed.get(at..at.checked_add(stored)?)
 }
 
-fn decode_chunks(input: &mut Input<'_>, count: usize) -> Result<Vec<Chunk>, IndexError> {
+fn take_header<'a>(input: &mut &'a [u8]) -> Result<Fields<'a>, IndexError> {
+    let is_known = |start: Fields<'_>| start.0.starts_with(MAGIC) && VERSIONS.contains(&start.u32(8));
+    if Fields::within(input, 0, 12).is_some_and(|start| !is_known(start)) {
+        return Err(IndexError::Magic);
+    }
+    take(input, INDEX_HEADER_BYTES).map(Fields)
+}
+
+fn take_chunks(input: &mut &[u8], count: usize) -> Result<Vec<Chunk>, IndexError> {
     let bytes = count.checked_mul(CHUNK_RECORD_BYTES).ok_or(IndexError::Limit("chunks"))?;
-    let (records, _) = input.take(bytes)?.as_chunks::<CHUNK_RECORD_BYTES>();
+    let (records, _) = take(input, bytes)?.as_chunks::<CHUNK_RECORD_BYTES>();
     let mut chunks: Vec<Chunk> = Vec::with_capacity(count);
     for (n, record) in records.iter().enumerate() {
         chunks.push(Chunk::decode(record, chunks.last()).ok_or(IndexError::Chunk(n))?);
@@ -301,24 +295,8 @@ fn decode_chunks(input: &mut Input<'_>, count: usize) -> Result<Vec<Chunk>, Inde
     Ok(chunks)
 }
 
-struct Input<'a>(&'a [u8]);
-
-impl<'a> Input<'a> {
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], IndexError> {
-        let (head, rest) = self.0.split_at_checked(bytes).ok_or(IndexError::Length("cut short"))?;
-        self.0 = rest;
-        Ok(head)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], IndexError> {
-        let mut out = [0; N];
-        out.copy_from_slice(self.take(N)?);
-        Ok(out)
-    }
-
-    fn u32(&mut self) -> Result<u32, IndexError> {
-        self.array().map(u32::from_le_bytes)
-    }
+fn take<'a>(input: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], IndexError> {
+    input.split_off(..bytes).ok_or(IndexError::Length("cut short"))
 }
 
 #[cfg(test)]

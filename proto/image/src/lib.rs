@@ -28,7 +28,7 @@ mod trust;
 /// Entry points for the fuzz targets.
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing {
-    pub use crate::build::inflate::compare::{inflate, inflate_seeds};
+    pub use crate::build::inflate::testing::{inflate, inflate_seeds};
 }
 
 pub use bootstrap::{

@@ -6,7 +6,7 @@
 
 use d7y_types::{ByteRange, ChunkHash};
 
-use crate::frames::skippable;
+use crate::frames::{skippable, skippable_frame};
 
 /// What one sample is of, at most.
 const SAMPLE_BYTES: u64 = 64 << 10;
@@ -64,13 +64,9 @@ impl Samples {
         if self.is_empty() {
             return Vec::new();
         }
-        let length = 8 + 32 * self.hashes.len();
-        let mut out = Vec::with_capacity(8 + length);
-        out.extend_from_slice(&SKIPPABLE.to_le_bytes());
-        out.extend_from_slice(&(length as u32).to_le_bytes());
-        out.extend_from_slice(&self.blob_bytes.to_le_bytes());
-        self.hashes.iter().for_each(|hash| out.extend_from_slice(&hash.0));
-        out
+        let mut content = self.blob_bytes.to_le_bytes().to_vec();
+        content.extend(self.hashes.iter().flat_map(|hash| hash.0));
+        skippable_frame(SKIPPABLE, &content)
     }
 
     /// Those behind a zstd frame; none where there are none, or malformed ones.

@@ -1,7 +1,9 @@
 //! Who may say what a layer's chunks are: an index counts only when a key of the cluster signed it.
 
+use hex::FromHex;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
+use crate::fields::record;
 use crate::index::{IndexError, LayerIndex};
 
 /// Public key (32) and Ed25519 signature (64) at the end of a sealed index.
@@ -34,31 +36,25 @@ impl IndexSigner {
     }
 
     pub fn public_key(&self) -> [u8; KEY_BYTES] {
-        let mut out = [0; KEY_BYTES];
-        out.copy_from_slice(self.0.public_key().as_ref());
-        out
+        self.0.public_key().as_ref().try_into().expect("an Ed25519 public key has 32 bytes")
     }
 
     /// Signs something else than an index, which no index begins with.
     pub fn sign(&self, statement: &[u8]) -> Seal {
-        let mut seal = [0; TRAILER_BYTES];
-        seal[..KEY_BYTES].copy_from_slice(&self.public_key());
-        seal[KEY_BYTES..].copy_from_slice(self.0.sign(statement).as_ref());
-        seal
+        record(&[(0, &self.public_key()), (KEY_BYTES, self.0.sign(statement).as_ref())])
     }
 
     /// The same index with this signature in the place of the one that it has.
     pub fn sign_again(&self, sealed: &[u8]) -> Result<Vec<u8>, IndexError> {
-        let body = Trailer::split(sealed)?.body;
+        let (body, _) = split(sealed)?;
         Ok([body, &self.sign(body)].concat())
     }
 
     /// Encodes and signs.
     pub fn seal(&self, index: &LayerIndex) -> Result<Vec<u8>, IndexError> {
         let mut out = index.encode()?;
-        let signature = self.0.sign(&out);
-        out.extend_from_slice(&self.public_key());
-        out.extend_from_slice(signature.as_ref());
+        let seal = self.sign(&out);
+        out.extend(seal);
         Ok(out)
     }
 }
@@ -84,12 +80,12 @@ impl TrustedKeys {
 
     /// Whether the index names one of these keys as its signer's. That it is true is for [`open_unchanged`] to find.
     pub fn know_signer_of(&self, sealed: &[u8]) -> bool {
-        Trailer::split(sealed).is_ok_and(|trailer| self.0.iter().any(|trusted| trusted == trailer.key))
+        split(sealed).is_ok_and(|(_, seal)| self.0.iter().any(|trusted| seal.starts_with(trusted)))
     }
 
     /// Checks that one of these keys signed the index, then parses it.
     pub fn open(&self, sealed: &[u8]) -> Result<LayerIndex, TrustError> {
-        Trailer::split(sealed)?;
+        split(sealed)?;
         if !self.know_signer_of(sealed) {
             return Err(TrustError::UnknownKey);
         }
@@ -99,8 +95,7 @@ impl TrustedKeys {
 
 /// The public key that an index says it is signed with, in hex.
 pub fn signer_of(sealed: &[u8]) -> Option<String> {
-    let key = Trailer::split(sealed).ok()?.key;
-    Some(key.iter().map(|byte| format!("{byte:02x}")).collect())
+    split(sealed).ok().map(|(_, seal)| hex::encode(&seal[..KEY_BYTES]))
 }
 
 /// Whether the key in the seal has signed the statement, whoever has that key.
@@ -112,37 +107,19 @@ pub fn is_signed(statement: &[u8], seal: &Seal) -> bool {
 /// Opens an index that this node has taken on trust before: every bit is as its signer left it, whoever that was. For
 /// what was on disk meanwhile; keys that the configuration no longer names stop new indexes, not mounted ones.
 pub fn open_unchanged(sealed: &[u8]) -> Result<LayerIndex, TrustError> {
-    let Trailer { body, key, signature } = Trailer::split(sealed)?;
-    UnparsedPublicKey::new(&ED25519, key).verify(body, signature).map_err(|_| TrustError::Signature)?;
+    let (body, seal) = split(sealed)?;
+    if !is_signed(body, seal) {
+        return Err(TrustError::Signature);
+    }
     Ok(LayerIndex::decode(sealed)?)
 }
 
-struct Trailer<'a> {
-    body: &'a [u8],
-    key: &'a [u8],
-    signature: &'a [u8],
-}
-
-impl<'a> Trailer<'a> {
-    fn split(sealed: &'a [u8]) -> Result<Self, IndexError> {
-        let body = sealed.len().checked_sub(TRAILER_BYTES).ok_or(IndexError::Length("trailer"))?;
-        let (body, trailer) = sealed.split_at(body);
-        let (key, signature) = trailer.split_at(KEY_BYTES);
-        Ok(Self { body, key, signature })
-    }
+fn split(sealed: &[u8]) -> Result<(&[u8], &Seal), IndexError> {
+    sealed.split_last_chunk().ok_or(IndexError::Length("trailer"))
 }
 
 fn decode_hex(text: &str) -> Option<[u8; KEY_BYTES]> {
-    let digits = text.trim().as_bytes();
-    if digits.len() != 2 * KEY_BYTES {
-        return None;
-    }
-    let nibble = |byte: u8| (byte as char).to_digit(16).map(|digit| digit as u8);
-    let mut out = [0; KEY_BYTES];
-    for (byte, pair) in out.iter_mut().zip(digits.as_chunks::<2>().0) {
-        *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
-    }
-    Some(out)
+    FromHex::from_hex(text.trim()).ok()
 }
 
 #[cfg(test)]

@@ -372,13 +372,10 @@ fn what_follows_a_checkpoint_is_made_without_what_comes_before() {
 
 #[test]
 fn options_that_make_no_sense_are_refused() {
-    for (chunk_bytes, large_chunk_bytes) in [(0, 4096), (4096, 100), (4097, 4096), (2 << 20, 4096)] {
-        let options = BuildOptions { chunk_bytes, large_chunk_bytes, ..BuildOptions::default() };
+    for chunk_bytes in [0, 100, 4097, 2 << 20] {
+        let options = BuildOptions { chunk_bytes, ..BuildOptions::default() };
         let error = build_with(&tar(&[]), Compression::None, &options).err();
-        assert!(
-            matches!(error, Some(BuildError::Options(_))),
-            "{chunk_bytes} {large_chunk_bytes}: {error:?}"
-        );
+        assert!(matches!(error, Some(BuildError::Options(_))), "{chunk_bytes}: {error:?}");
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use d7y_types::ByteRange;
 
-use super::read::Dirents;
+use super::read::parse_dirents;
 use super::*;
 use crate::fields::Fields;
 use crate::layer::TreeLimits;
@@ -64,7 +64,7 @@ pub(crate) fn read_foreign(read_at: ReadAt<'_>, limits: TreeLimits) -> Result<Fo
     let (mut open, mut left) = (vec![(NodeId::ROOT, content, 0)], limits.entries);
     while let Some((directory, content, path_bytes)) = open.pop() {
         for block in reader.content(&content)?.chunks(reader.block_bytes as usize) {
-            for entry in Dirents::parse(block).ok_or(MALFORMED)? {
+            for entry in parse_dirents(block).ok_or(MALFORMED)? {
                 let (name, nid, _) = entry.ok_or(MALFORMED)?;
                 if name == b"." || name == b".." {
                     continue;

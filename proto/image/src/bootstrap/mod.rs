@@ -20,6 +20,7 @@ mod uuid;
 mod write;
 mod xattr;
 
+use crate::tree::NodeKind;
 pub(crate) use foreign::{FileExtent, Foreign, read_foreign};
 pub use read::{ReadError, layer_tree, read_bootstrap};
 pub use renumber::{FLOAT_SPACING, Spacing, SparseImage};
@@ -73,18 +74,17 @@ const TYPE_SYMLINK: u16 = 0o120_000;
 const TYPE_SOCKET: u16 = 0o140_000;
 const TYPE_MASK: u16 = 0o170_000;
 
-/// The type byte of a directory entry for the type bits of a mode (`EROFS_FT_*`).
-fn dirent_type(mode: u16) -> Option<u8> {
-    Some(match mode & TYPE_MASK {
-        TYPE_REGULAR => 1,
-        TYPE_DIRECTORY => 2,
-        TYPE_CHAR => 3,
-        TYPE_BLOCK => 4,
-        TYPE_FIFO => 5,
-        TYPE_SOCKET => 6,
-        TYPE_SYMLINK => 7,
-        _ => return None,
-    })
+/// The type byte of a directory entry (`EROFS_FT_*`).
+fn dirent_type(kind: &NodeKind) -> u8 {
+    match kind {
+        NodeKind::Regular { .. } => 1,
+        NodeKind::Directory { .. } => 2,
+        NodeKind::CharDevice(_) => 3,
+        NodeKind::BlockDevice(_) => 4,
+        NodeKind::Fifo => 5,
+        NodeKind::Socket => 6,
+        NodeKind::Symlink(_) => 7,
+    }
 }
 
 /// What the superblock's checksum covers: from the magic to the end of the block, the checksum itself as zero.

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::*;
 use crate::fields::Fields;
 use crate::index::LayerIndex;
-use crate::tree::{MODE_MASK, Node, NodeId, NodeKind, Tree, valid_name};
+use crate::tree::{Node, NodeId, NodeKind, Tree, valid_name};
 
 /// Deeper trees are refused: a path of 4,096 bytes (Linux `PATH_MAX`) has at most that many components.
 const MAX_DEPTH: u32 = 2048;
@@ -131,24 +131,16 @@ impl<'i> Reader<'i> {
         }
         let area = self.take(at + INODE_BYTES, xattr::bytes_of(raw.u16(2)), nid)?;
         self.claim(INODE_BYTES)?;
-        let inode = Inode {
-            nid,
-            type_bits: mode & TYPE_MASK,
-            layout: format >> 1,
-            size: raw.u64(8),
-            union: raw.u32(16),
-            tail: at + INODE_BYTES + area.len(),
-        };
         let mtime = (raw.u64(32).cast_signed(), raw.u32(40));
         if mtime.1 >= NANOSECONDS {
             return Err(refuse("its timestamp has an invalid nanosecond field"));
         }
+        let inode = self.inode(nid);
         let kind = self.kind(&inode)?;
-        let nlink = if matches!(kind, NodeKind::Directory { .. }) { 2 } else { 0 };
         let xattrs = xattr::decode(area).ok_or(refuse("its extended attributes are malformed"))?;
-        let mode = mode & MODE_MASK;
         let id = NodeId(u32::try_from(self.nodes.len()).map_err(|_| ReadError::Overlap)?);
-        self.nodes.push(Node { kind, mode, uid: raw.u32(24), gid: raw.u32(28), mtime, nlink, xattrs, nid });
+        let (uid, gid) = (raw.u32(24), raw.u32(28));
+        self.nodes.push(Node { uid, gid, mtime, xattrs, nid, ..Node::new(kind, mode) });
         self.known.insert(nid, id);
         Ok(id)
     }
@@ -224,12 +216,12 @@ impl<'i> Reader<'i> {
     fn read_directory(&mut self, id: NodeId, parent_nid: u64) -> Result<(), ReadError> {
         let nid = self.nodes[id.index()].nid;
         let refuse = |what| ReadError::Directory { nid, what };
-        let inode = self.directory_inode(nid);
+        let inode = self.inode(nid);
         let [blocks, tail] = self.content(&inode)?;
         let mut entries: Vec<(Box<[u8]>, NodeId)> = Vec::new();
         let (mut last, mut dots): (&[u8], u32) = (b"", 0);
         for block in blocks.chunks(BLOCK).chain(tail.chunks(BLOCK)) {
-            for entry in Dirents::parse(block).ok_or(refuse("its entries do not fit their block"))? {
+            for entry in parse_dirents(block).ok_or(refuse("its entries do not fit their block"))? {
                 let (name, target, kind) = entry.ok_or(refuse("a name lies outside its block"))?;
                 if name <= last {
                     return Err(refuse("its names are not in byte order"));
@@ -266,7 +258,7 @@ impl<'i> Reader<'i> {
             None => self.read_node(target)?,
         };
         let node = &mut self.nodes[id.index()];
-        if dirent_type(type_bits(&node.kind)) != Some(kind) {
+        if dirent_type(&node.kind) != kind {
             return Err(refuse("an entry's type is not the type of its inode"));
         }
         let named = match (node.is_directory(), known) {
@@ -278,13 +270,13 @@ impl<'i> Reader<'i> {
         Ok(id)
     }
 
-    /// The inode of a directory that `read_node` has accepted.
-    fn directory_inode(&self, nid: u64) -> Inode {
+    /// An inode whose position `read_node` has checked.
+    fn inode(&self, nid: u64) -> Inode {
         let at = nid as usize * NID_BYTES;
         let raw = Fields(&self.image[at..at + INODE_BYTES]);
         let tail = at + INODE_BYTES + xattr::bytes_of(raw.u16(2));
-        let layout = raw.u16(0) >> 1;
-        Inode { nid, type_bits: TYPE_DIRECTORY, layout, size: raw.u64(8), union: raw.u32(16), tail }
+        let (type_bits, layout) = (raw.u16(4) & TYPE_MASK, raw.u16(0) >> 1);
+        Inode { nid, type_bits, layout, size: raw.u64(8), union: raw.u32(16), tail }
     }
 
     fn take(&mut self, at: usize, bytes: usize, nid: u64) -> Result<&'i [u8], ReadError> {
@@ -302,56 +294,21 @@ impl<'i> Reader<'i> {
     }
 }
 
-fn type_bits(kind: &NodeKind) -> u16 {
-    match kind {
-        NodeKind::Directory { .. } => TYPE_DIRECTORY,
-        NodeKind::Regular { .. } => TYPE_REGULAR,
-        NodeKind::Symlink(_) => TYPE_SYMLINK,
-        NodeKind::CharDevice(_) => TYPE_CHAR,
-        NodeKind::BlockDevice(_) => TYPE_BLOCK,
-        NodeKind::Fifo => TYPE_FIFO,
-        NodeKind::Socket => TYPE_SOCKET,
-    }
-}
+/// A directory's entry: name, nid, type byte.
+type Dirent<'b> = (&'b [u8], u64, u8);
 
-/// The entries of one directory block: name, nid, type byte.
-pub(super) struct Dirents<'b> {
-    block: &'b [u8],
-    count: usize,
-    next: usize,
-}
-
-impl<'b> Dirents<'b> {
-    pub(super) fn parse(block: &'b [u8]) -> Option<Self> {
-        let first = block.get(..DIRENT_BYTES).map(|raw| usize::from(Fields(raw).u16(8)))?;
-        let sound = first >= DIRENT_BYTES && first.is_multiple_of(DIRENT_BYTES) && first < block.len();
-        sound.then_some(Self { block, count: first / DIRENT_BYTES, next: 0 })
-    }
-
-    fn entry(&self, n: usize) -> Option<(&'b [u8], u64, u8)> {
-        let raw = Fields(&self.block[n * DIRENT_BYTES..][..DIRENT_BYTES]);
-        let start = usize::from(raw.u16(8));
-        let end = match n + 1 < self.count {
-            true => usize::from(Fields(&self.block[(n + 1) * DIRENT_BYTES..]).u16(8)),
-            false => self.block.len(),
-        };
-        if start < self.count * DIRENT_BYTES {
-            return None;
-        }
-        let name = self.block.get(start..end)?;
+/// The entries of one directory block. `None` within: the entry is malformed.
+pub(super) fn parse_dirents(block: &[u8]) -> Option<impl Iterator<Item = Option<Dirent<'_>>>> {
+    let name_offset = move |entry_at: usize| usize::from(Fields(block).u16(entry_at + 8));
+    let first = (block.len() >= DIRENT_BYTES).then(|| name_offset(0))?;
+    let sound = first >= DIRENT_BYTES && first.is_multiple_of(DIRENT_BYTES) && first < block.len();
+    let entry = move |at: usize| {
+        let (start, next) = (name_offset(at), at + DIRENT_BYTES);
+        let end = if next < first { name_offset(next) } else { block.len() };
+        let name = block.get(start..end).filter(|_| start >= first)?;
         // Only the last name of a block may end before its space does: zeros fill the block.
         let length = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
-        Some((&name[..length], raw.u64(0), self.block[n * DIRENT_BYTES + 10]))
-    }
-}
-
-impl<'b> Iterator for Dirents<'b> {
-    /// `None` within: the entry is malformed.
-    type Item = Option<(&'b [u8], u64, u8)>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let n = self.next;
-        self.next += 1;
-        (n < self.count).then(|| self.entry(n))
-    }
+        Some((&name[..length], Fields(block).u64(at), block[at + 10]))
+    };
+    sound.then_some((0..first).step_by(DIRENT_BYTES).map(entry))
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use super::write::{Numbers, Plan, WriteError};
+use super::write::{DevicePlace, Numbers, Plan, WriteError};
 use super::*;
 use crate::tree::{NodeId, Tree};
 
@@ -67,14 +67,14 @@ impl SparseImage {
     /// Writes a bootstrap. Except for the root, the low 32 bits of its inode numbers lie in the [`Spacing::span`] from `first` on.
     pub fn write(tree: &Tree, uuid: ImageUuid, first: u32, spacing: Spacing) -> Result<Self, WriteError> {
         // overlayfs stores a copied file's old number with the UUID, and must not look for it in an image with other numbers.
-        Self::of_plan(Plan::external(tree)?, tree, uuid.variant(first, spacing as u8), first, spacing)
+        Self::lay_out(DevicePlace::External, tree, uuid.variant(first, spacing as u8), first, spacing)
     }
 
     /// Writes the beginning of an image whose files' content follows at [`Self::size`]. Any kernel with EROFS can read it.
     pub fn write_head(tree: &Tree, uuid: ImageUuid) -> Result<Self, WriteError> {
         // The hole before the inodes is part of the disk's size, so it is at most as large as their own range, or 16 MiB.
         let last = tree.node_count().clamp(1 << 8, 1 << 20) as u32 * FLOAT_SPACING;
-        Self::of_plan(Plan::behind(tree)?, tree, uuid, uuid.pick(FIRST_OF_DISK..last, 0), Spacing::Sparse)
+        Self::lay_out(DevicePlace::Behind, tree, uuid, uuid.pick(FIRST_OF_DISK..last, 0), Spacing::Sparse)
     }
 
     /// Fills an empty file with the image.
@@ -99,13 +99,14 @@ impl SparseImage {
         ends.max().unwrap_or(0).next_multiple_of(BLOCK as u64)
     }
 
-    fn of_plan(
-        plan: Plan,
+    fn lay_out(
+        device: DevicePlace,
         tree: &Tree,
         uuid: ImageUuid,
         first: u32,
         spacing: Spacing,
     ) -> Result<Self, WriteError> {
+        let plan = Plan::new(tree, device)?;
         let first = if spacing == Spacing::Aliased { first % (1 << ALIAS_BITS) } else { first };
         let first_block = first.div_ceil(NUMBERS_PER_BLOCK);
         let (start, length) = (u64::from(first_block) * BLOCK as u64, plan.image_bytes()?);

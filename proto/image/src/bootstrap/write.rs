@@ -33,13 +33,14 @@ pub fn write_bootstrap(tree: &Tree) -> Result<Bootstrap, WriteError> {
 
 /// The same for an image that is to be told from others.
 pub fn write_bootstrap_as(tree: &Tree, uuid: ImageUuid) -> Result<Bootstrap, WriteError> {
-    write(tree, uuid, DevicePlace::External)
+    let plan = Plan::new(tree, DevicePlace::External)?;
+    Ok(Bootstrap { bytes: plan.write(tree, uuid)?, nids: plan.nids })
 }
 
 /// Writes the beginning of an EROFS image that needs no other file: with the device behind it, it is whole. Its files are plain ones, which
 /// every kernel that has EROFS reads.
 pub fn write_image_head(tree: &Tree, uuid: ImageUuid) -> Result<Vec<u8>, WriteError> {
-    write(tree, uuid, DevicePlace::Behind).map(|head| head.bytes)
+    Plan::new(tree, DevicePlace::Behind)?.write(tree, uuid)
 }
 
 /// Writes the EROFS image in a bootstrap of Nydus, with room for Nydus's superblock and the slots. Each file with content has its chunk indexes
@@ -59,7 +60,7 @@ pub(crate) fn write_rafs_inodes(
 
 /// The place of the files' content.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DevicePlace {
+pub(super) enum DevicePlace {
     /// Device 1.
     External,
     /// The same file, from the end of the metadata on.
@@ -100,12 +101,6 @@ impl DevicePlace {
     fn chunk_count(self, size: u64) -> u64 {
         size.div_ceil(1 << self.chunk_bits(size))
     }
-}
-
-fn write(tree: &Tree, uuid: ImageUuid, device: DevicePlace) -> Result<Bootstrap, WriteError> {
-    let plan = Plan::new(tree, device)?;
-    let bytes = plan.write(tree, uuid)?;
-    Ok(Bootstrap { bytes, nids: plan.nids })
 }
 
 /// All but the checksum.
@@ -183,14 +178,6 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn external(tree: &Tree) -> Result<Self, WriteError> {
-        Self::new(tree, DevicePlace::External)
-    }
-
-    pub(super) fn behind(tree: &Tree) -> Result<Self, WriteError> {
-        Self::new(tree, DevicePlace::Behind)
-    }
-
     pub(super) fn renumbered(self, numbers: Numbers) -> Self {
         Self { numbers, ..self }
     }
@@ -214,7 +201,7 @@ impl Plan {
         self.numbers.nids.get(id.index()).copied().unwrap_or(self.nids[id.index()])
     }
 
-    fn new(tree: &Tree, device: DevicePlace) -> Result<Self, WriteError> {
+    pub(super) fn new(tree: &Tree, device: DevicePlace) -> Result<Self, WriteError> {
         let mut plan = Self {
             order: Vec::new(),
             nids: vec![0; tree.nodes.len()],
@@ -485,12 +472,10 @@ fn write_directory(tree: &Tree, plan: &Plan, id: NodeId, image: &mut [u8]) {
 fn write_dirents(tree: &Tree, plan: &Plan, block: &[(&[u8], NodeId)], out: &mut [u8]) {
     let mut name_at = DIRENT_BYTES * block.len();
     for (n, (name, target)) in block.iter().enumerate() {
-        let place = &plan.get(*target);
         let entry = &mut out[n * DIRENT_BYTES..][..DIRENT_BYTES];
         entry[..8].copy_from_slice(&plan.nid(*target).to_le_bytes());
         entry[8..10].copy_from_slice(&(name_at as u16).to_le_bytes());
-        entry[10] =
-            dirent_type(shape(tree.node(*target), plan, place).0).expect("shape knows only file types");
+        entry[10] = dirent_type(&tree.node(*target).kind);
         out[name_at..name_at + name.len()].copy_from_slice(name);
         name_at += name.len();
     }

@@ -3,7 +3,7 @@
 use d7y_types::BLOCK_BYTES;
 
 use super::encode::Job;
-use super::{BuildError, BuildOptions, LARGE_FILE_BYTES, Limit};
+use super::{BuildError, BuildOptions, LARGE_CHUNK_BYTES, LARGE_FILE_BYTES, Limit};
 
 /// Blocks have numbers of 32 bits.
 const MAX_DEVICE_BYTES: u64 = BLOCK_BYTES << 32;
@@ -82,7 +82,7 @@ impl<'e> Device<'e> {
     /// Goes on within a file that is longer than a chunk.
     pub(super) fn go_on(&mut self, is_large: bool) {
         self.alone = true;
-        let bytes = if is_large { self.options.large_chunk_bytes } else { self.options.chunk_bytes };
+        let bytes = if is_large { LARGE_CHUNK_BYTES } else { self.options.chunk_bytes };
         self.chunk_bytes = bytes as usize;
     }
 
@@ -107,7 +107,7 @@ impl<'e> Device<'e> {
         self.alone = padded > small;
         self.chunk_bytes = self.options.chunk_bytes as usize;
         if size > LARGE_FILE_BYTES {
-            self.chunk_bytes = self.options.large_chunk_bytes as usize;
+            self.chunk_bytes = LARGE_CHUNK_BYTES as usize;
         }
         if self.alone || self.filled as u64 + padded > small {
             self.flush()?;

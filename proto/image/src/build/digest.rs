@@ -61,9 +61,7 @@ impl Digester {
             }
         };
         sha.update(&self.part);
-        let mut digest = Sha256Digest([0; 32]);
-        digest.0.copy_from_slice(sha.finish().as_ref());
-        digest
+        Sha256Digest(crate::recipe::bytes_of(sha.finish()))
     }
 
     fn hand_over(&mut self) {

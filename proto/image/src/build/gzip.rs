@@ -280,11 +280,7 @@ impl Finder {
 
     fn thin_out(&mut self) {
         if self.found.len() > self.most {
-            let mut number = 0;
-            self.found.retain(|_| {
-                number += 1;
-                number % 2 == 0
-            });
+            self.found = self.found.drain(..).skip(1).step_by(2).collect();
             self.every *= 2;
         }
     }

@@ -75,8 +75,6 @@ pub struct BuildOptions {
     pub zstd_level: Option<i32>,
     /// Uncompressed; a multiple of 4,096, at most [`MAX_CHUNK_BYTES`].
     pub chunk_bytes: u32,
-    /// For files longer than [`LARGE_FILE_BYTES`].
-    pub large_chunk_bytes: u32,
     /// Bytes of the tar from one checkpoint to the next.
     pub checkpoint_every: u64,
     /// Threads that hash and compress chunks. The default is one for each core that the process may use, at most 8.
@@ -138,7 +136,6 @@ impl Default for BuildOptions {
         Self {
             zstd_level: Some(ZSTD_LEVEL),
             chunk_bytes: CHUNK_BYTES,
-            large_chunk_bytes: LARGE_CHUNK_BYTES,
             checkpoint_every: CHECKPOINT_EVERY,
             workers: std::thread::available_parallelism().map_or(1, usize::from).min(MOST_WORKERS),
             limits: Limits::default(),
@@ -281,12 +278,8 @@ pub fn build_layer(
 }
 
 fn check_options(options: &BuildOptions) -> Result<(), BuildError> {
-    let sound = |bytes: u32| {
-        bytes > 0
-            && u64::from(bytes) <= MAX_CHUNK_BYTES
-            && u64::from(bytes).is_multiple_of(d7y_types::BLOCK_BYTES)
-    };
-    match sound(options.chunk_bytes) && sound(options.large_chunk_bytes) {
+    let bytes = u64::from(options.chunk_bytes);
+    match (1..=MAX_CHUNK_BYTES).contains(&bytes) && bytes.is_multiple_of(d7y_types::BLOCK_BYTES) {
         true => Ok(()),
         false => Err(BuildError::Options("chunks must be whole blocks of 4,096 bytes, at most 1 MiB")),
     }

@@ -2,13 +2,13 @@
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
-use d7y_types::{ByteRange, Compression, Format, LayerRef};
+use d7y_types::{ByteRange, Format, LayerRef};
 
 use super::layout::MAX_METADATA_BYTES;
 use super::{RAFS_BOOTSTRAP, rafs, toc};
 use crate::bootstrap::{COMPAT_RAFS_V6, compatible_features};
-use crate::build::gzip::Gzip;
 use crate::build::{BuildError, BuildOptions, Limit, Limits, compression_of};
+use crate::checkpoints::Checkpoint;
 use crate::convert::{Hashed, write_last_file};
 
 /// They hold the superblock of EROFS, and the first name of a tar.
@@ -24,11 +24,7 @@ pub fn describe_layer(mut blob: impl Read + Seek, options: &BuildOptions) -> Res
     let compression = compression_of(&first);
     let Limits { uncompressed_bytes, expansion_ratio, ratio_from_bytes, .. } = options.limits;
     let most = whole.bytes().saturating_mul(expansion_ratio).max(ratio_from_bytes).min(uncompressed_bytes);
-    let decoder: Box<dyn Read> = match compression {
-        Compression::None => Box::new(&mut blob),
-        Compression::Gzip => Box::new(Gzip::new(BufReader::new(&mut blob), u64::MAX)),
-        Compression::Zstd => Box::new(zstd::Decoder::new(&mut blob).map_err(BuildError::Decompress)?),
-    };
+    let decoder = Checkpoint::BEGINNING.open(BufReader::new(&mut blob)).map_err(BuildError::Decompress)?;
     let (head, plain) = digest(decoder.take(most.saturating_add(1))).map_err(BuildError::Decompress)?;
     if plain.bytes() > most {
         return Err(BuildError::Limit(Limit::Uncompressed(most)));

@@ -8,13 +8,13 @@
 //! An idle stitcher takes whatever input has arrived. A stream that one core can keep up with is therefore decoded
 //! without delay and without guesses.
 
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) mod compare;
 mod deflate;
 mod guess;
 mod huffman;
 mod page;
 mod stitch;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, channel};
 use flate2::write::GzEncoder;
 use flate2::{Compression, GzBuilder};
 
-use super::compare::{self, check, parallel};
+use super::testing::{self, check, parallel};
 use super::*;
 
 /// A seeded generator, so that a failure can be repeated.
@@ -261,5 +261,5 @@ fn few_workers_and_small_blobs_use_the_serial_decoder() {
 
 #[test]
 fn fuzz_target_accepts_its_seeds() {
-    compare::inflate_seeds().iter().for_each(|seed| compare::inflate(seed));
+    testing::inflate_seeds().iter().for_each(|seed| testing::inflate(seed));
 }
