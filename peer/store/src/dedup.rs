@@ -158,7 +158,9 @@ impl Wanted {
             }
             let first = self.hashes.partition_point(|(other, _)| other < prefix);
             for (_, number) in self.hashes[first..].iter().take_while(|(other, _)| other == prefix) {
-                if seen[*number as usize] || !source.may_give(of, devices) {
+                // In this order, because a chunk gets its bit before it leaves the write buffer.
+                let is_buffered = source.has_frame(of) || (devices && source.awaits_disk(of));
+                if seen[*number as usize] || !(is_buffered || source.may_give(of, devices)) {
                     continue;
                 }
                 // What cannot be read is of no use to others.
@@ -246,10 +248,14 @@ impl Transfer<'_> {
         let alike = same_frame(&theirs, chunk);
         // Between devices a chunk can share its blocks, and damage must not take it from a mount.
         let is_on_devices = self.fills_device() && self.source.is_uncompressed();
-        if !alike || is_on_devices || !self.source.shareable().get(self.of) {
+        if !alike || is_on_devices {
             return Ok(None);
         }
-        let encoded = self.source.read_frame(self.of)?;
+        let encoded = match self.source.send_unwritten(self.of, false) {
+            Some(buffered) => buffered.to_vec(),
+            None if self.source.shareable().get(self.of) => self.source.read_frame(self.of)?,
+            None => return Ok(None),
+        };
         if let Ok(data) = crate::decode_chunk(chunk, &encoded) {
             return Ok(Some((encoded, data)));
         }
@@ -258,9 +264,15 @@ impl Transfer<'_> {
         Ok(None)
     }
 
-    /// The chunk from the other layer's device, verified.
+    /// The chunk from the write buffer or the other layer's device, verified.
     fn data(&self, chunk: &Chunk) -> Option<Vec<u8>> {
-        if !self.source.readable().get(self.of) || chunk.codec == Codec::Span {
+        if chunk.codec == Codec::Span {
+            return None;
+        }
+        if let Some(buffered) = self.source.unwritten(self.of, false).and_then(|piece| piece.data) {
+            return (hash(&buffered) == chunk.hash).then(|| buffered.to_vec());
+        }
+        if !self.source.readable().get(self.of) {
             return None;
         }
         let mut data = vec![0; chunk.bytes() as usize];

@@ -219,3 +219,20 @@ fn copies_leave_half_of_the_write_buffer_to_downloads() {
     assert!([1, 2, 4].iter().all(|n| store.take_duplicate(&layer, *n).unwrap()));
     assert!(layer.awaits_disk(1) && layer.shareable().get(4));
 }
+
+#[test]
+fn chunks_in_the_write_buffer_are_reused() {
+    let ((first, second), (_directory, store)) = (versions(), fixture::new_store(1 << 30));
+    let source = commit(&store, &first, 0);
+    store.freeze_disk(Some(16 << 20));
+    for (n, (frame, data)) in (0..).zip(first.frames.iter().zip(&first.data)) {
+        store.keep(&source, n, frame, data).unwrap();
+        assert!(source.awaits_disk(n));
+    }
+    let layer = commit(&store, &second, 0);
+    assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
+    assert_eq!([1, 2, 4].map(|n| store.recover(&layer, n).unwrap()), [Recovered::OtherLayer; 3]);
+    store.freeze_disk(None);
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(layer.writes_end());
+    assert_taken(&layer, &second, &[1, 2, 4]);
+}

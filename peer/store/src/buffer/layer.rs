@@ -49,7 +49,7 @@ impl Layer {
     }
 
     /// A chunk that cannot be restored is discarded, so that it is fetched again.
-    fn unwritten(&self, number: u32, is_read: bool) -> Option<Piece> {
+    pub(crate) fn unwritten(&self, number: u32, is_read: bool) -> Option<Piece> {
         let piece = expand(&self.backlog.look(|task| task.piece(number).cloned())?);
         match piece {
             None => self.backlog.change(|rules, key| rules.pieces.discard(key, number, now())),
