@@ -200,8 +200,8 @@ impl Labels for MountLabels {
     }
 }
 
-impl Metrics {
-    pub fn new() -> Self {
+impl Default for Metrics {
+    fn default() -> Self {
         Self {
             prepares: Family::default(),
             reads: Family::default(),
@@ -219,7 +219,9 @@ impl Metrics {
             volume_failures: Family::default(),
         }
     }
+}
 
+impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register_family("prepares", "Prepare calls for image layers, by outcome", &self.prepares);
         registry.register_family(
@@ -332,16 +334,10 @@ impl Metrics {
     }
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// All metrics of the daemon.
 pub fn described() -> Vec<Described> {
     let mut registry = registry(DAEMON.name, DAEMON.version);
-    Metrics::new().register(&mut registry);
+    Metrics::default().register(&mut registry);
     SpanCounts::register(&mut registry);
     registry.described().to_vec()
 }

@@ -1,4 +1,4 @@
-//! What the owners in the folders share. Each copies what it needs when it is made.
+//! What the owners in the folders share. It has only parts from the folders below them.
 
 use std::sync::Arc;
 
@@ -19,9 +19,8 @@ use crate::resolve::Resolver;
 use crate::snapshots::Snapshots;
 use crate::vm::Guests;
 
-#[derive(Clone)]
-pub struct Parts<'a> {
-    pub config: &'a Config,
+pub struct Parts {
+    pub config: Config,
     pub tasks: Tasks,
     pub peer: LocalClient,
     pub metrics: Metrics,

@@ -220,36 +220,22 @@ impl Place {
 
     /// Makes all layers of an idmapped snapshot lie below one directory: containerd clones the one that all have in common,
     /// with the mounts in it, and takes `/` for none.
-    pub fn below_one_directory(&self, lowers: Vec<PathBuf>) -> Result<Vec<PathBuf>, MountError> {
-        let (snapshots, shown) = (self.snapshots(), self.mount_points().join("s"));
-        let is_plain = |lower: &PathBuf| lower.starts_with(&snapshots);
-        if lowers.iter().all(is_plain) || !lowers.iter().any(is_plain) {
-            return Ok(lowers);
-        }
-        show(&snapshots, &shown)?;
-        let below = |lower: PathBuf| match lower.strip_prefix(&snapshots) {
-            Ok(rest) => shown.join(rest),
-            Err(_) => lower,
-        };
-        Ok(lowers.into_iter().map(below).collect())
-    }
-
-    /// Continues [`Self::below_one_directory`] for the layers in `trees`, which is in the FUSE mount.
-    pub fn beside_plain_layers(
+    ///
+    /// If only some layers are in `directory`, it is bound below the mount points under its own name.
+    pub fn below_one_directory(
         &self,
-        trees: &Path,
+        directory: &Path,
         lowers: Vec<PathBuf>,
     ) -> Result<Vec<PathBuf>, MountError> {
-        let is_served = |lower: &PathBuf| lower.starts_with(trees);
-        if lowers.iter().all(is_served) || !lowers.iter().any(is_served) {
+        let is_inside = |lower: &PathBuf| lower.starts_with(directory);
+        if lowers.iter().all(is_inside) || !lowers.iter().any(is_inside) {
             return Ok(lowers);
         }
-        let shown = self.mount_points().join("t");
-        show(trees, &shown)?;
-        Ok(lowers
-            .into_iter()
-            .map(|lower| lower.strip_prefix(trees).map_or(lower.clone(), |id| shown.join(id)))
-            .collect())
+        let shown = self.mount_points().join(directory.file_name().unwrap_or_default());
+        show(directory, &shown)?;
+        let below =
+            |lower: &PathBuf| lower.strip_prefix(directory).map_or(lower.clone(), |rest| shown.join(rest));
+        Ok(lowers.iter().map(below).collect())
     }
 }
 
@@ -273,6 +259,11 @@ pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     std::fs::write(&partial, bytes).and_then(|()| std::fs::rename(&partial, path)).inspect_err(|_| {
         let _ = std::fs::remove_file(&partial);
     })
+}
+
+/// For the error of a removal, which succeeds if there is nothing to remove.
+pub fn unless_missing(error: io::Error) -> io::Result<()> {
+    if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
 /// Deletes the files that a killed [`write_whole`] left in a directory. No write may be in progress there.

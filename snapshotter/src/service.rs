@@ -3,7 +3,6 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use d7y_chassis::Spans;
 use d7y_chassis::spans::About;
 use d7y_proto::snapshots::snapshots_server::Snapshots;
 use d7y_proto::snapshots::{
@@ -20,30 +19,24 @@ use crate::container::Containers;
 use crate::error::{SnapshotError, blocking};
 use crate::images::Images;
 use crate::keys::{Answer, image_volume};
-use crate::meta::{
-    Committing, Filters, Kind, MetaError, NewSnapshot, Snapshot, Store, Timestamp, Updating, Usage,
-};
+use crate::meta::{Committing, Filters, Kind, MetaError, NewSnapshot, Snapshot, Timestamp, Updating, Usage};
 use crate::parts::Parts;
 use crate::pull::{Puller, Unpacker};
 use crate::resolve::Hints;
-use crate::snapshots;
 
 /// Snapshots per message of a listing, as containerd's own server sends them.
 const LIST_BATCH: usize = 100;
 
 pub struct Snapshotter {
-    store: Arc<Store>,
-    snapshots: Arc<snapshots::Snapshots>,
-    spans: Spans,
+    parts: Arc<Parts>,
     puller: Arc<Puller>,
     containers: Arc<Containers>,
     images: Arc<Images>,
 }
 
 impl Snapshotter {
-    pub fn new(parts: &Parts<'_>, puller: Puller, containers: Arc<Containers>, images: Arc<Images>) -> Self {
-        let Parts { store, snapshots, spans, .. } = parts.clone();
-        Self { store, snapshots, spans, puller: Arc::new(puller), containers, images }
+    pub fn new(parts: &Arc<Parts>, puller: Puller, containers: Arc<Containers>, images: Arc<Images>) -> Self {
+        Self { parts: Arc::clone(parts), puller: Arc::new(puller), containers, images }
     }
 
     /// Answers `AlreadyExists` for a lazy layer, so that containerd does not download it, and mounts for everything else.
@@ -70,7 +63,7 @@ impl Snapshotter {
     /// A snapshot's space without its parents. A lazy layer counts at least as its blob, because containerd's CRI plugin asks
     /// only once, before most of it has arrived.
     async fn usage_of(&self, key: &str) -> Result<Usage, SnapshotError> {
-        let (row, snapshots) = (self.store.get(key)?, Arc::clone(&self.snapshots));
+        let (row, snapshots) = (self.parts.store.get(key)?, Arc::clone(&self.parts.snapshots));
         match (&row.remote, row.usage) {
             (Some(remote), _) => Ok(Usage {
                 bytes: self.images.stored_bytes(remote.layer.task()).await.max(remote.layer.size),
@@ -92,9 +85,9 @@ impl Snapshots for Snapshotter {
     ) -> Result<Response<PrepareSnapshotResponse>, Status> {
         let PrepareSnapshotRequest { key, parent, labels, .. } = request.into_inner();
         let new = NewSnapshot { name: key, parent, labels: labels.into_iter().collect() };
-        let (span, key) = (self.spans.own_root(), new.name.clone());
+        let (span, key) = (self.parts.spans.own_root(), new.name.clone());
         let prepared = self.prepare_snapshot(new).await.map_err(Status::from);
-        self.spans.end(span, || about("Prepare", &key, &prepared));
+        self.parts.spans.end(span, || about("Prepare", &key, &prepared));
         Ok(Response::new(PrepareSnapshotResponse { mounts: prepared? }))
     }
 
@@ -109,9 +102,9 @@ impl Snapshots for Snapshotter {
     }
 
     async fn mounts(&self, request: Request<MountsRequest>) -> Result<Response<MountsResponse>, Status> {
-        let (span, key) = (self.spans.own_root(), request.into_inner().key);
+        let (span, key) = (self.parts.spans.own_root(), request.into_inner().key);
         let mounts = self.containers.mounts(&key).await.map_err(Status::from);
-        self.spans.end(span, || about("Mounts", &key, &mounts));
+        self.parts.spans.end(span, || about("Mounts", &key, &mounts));
         Ok(Response::new(MountsResponse { mounts: mounts? }))
     }
 
@@ -132,7 +125,7 @@ impl Snapshots for Snapshotter {
         &self,
         request: Request<StatSnapshotRequest>,
     ) -> Result<Response<StatSnapshotResponse>, Status> {
-        let row = self.store.get(&request.into_inner().key).map_err(SnapshotError::from)?;
+        let row = self.parts.store.get(&request.into_inner().key).map_err(SnapshotError::from)?;
         Ok(Response::new(StatSnapshotResponse { info: Some(info(&row)) }))
     }
 
@@ -147,7 +140,7 @@ impl Snapshots for Snapshotter {
             labels: given.labels.into_iter().collect(),
             paths: update_mask.unwrap_or_default().paths,
         };
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.parts.store);
         let row = blocking(move || Ok(store.update(updating)?)).await?;
         Ok(Response::new(UpdateSnapshotResponse { info: Some(info(&row)) }))
     }
@@ -156,7 +149,7 @@ impl Snapshots for Snapshotter {
 
     async fn list(&self, request: Request<ListSnapshotsRequest>) -> Result<Response<Listing>, Status> {
         let filters = Filters::parse(&request.into_inner().filters).map_err(MetaError::from);
-        let mut rows = self.store.list(&filters.map_err(SnapshotError::from)?);
+        let mut rows = self.parts.store.list(&filters.map_err(SnapshotError::from)?);
         // After a lazy Prepare, containerd uses the first listed snapshot with the layer's chain ID and parent. That must not be one
         // that another namespace has unpacked, because no blob would be fetched for it.
         rows.sort_by_key(|row| row.remote.is_none());

@@ -28,13 +28,14 @@ impl BufferPool {
         let mut free = self.free.lock();
         loop {
             if let Some(buffer) = free.pop() {
-                return Lease { pool: self, buffer: Some(buffer) };
+                return Lease { pool: self, buffer };
             }
             self.returned.wait(&mut free);
         }
     }
 }
 
+#[derive(Default)]
 struct Buffer {
     storage: Box<[u8]>,
     start: usize,
@@ -51,31 +52,27 @@ impl Buffer {
 /// [`MAX_READ_BYTES`] of scratch space, returned to its pool on drop. Holds whatever its last user left there.
 pub(crate) struct Lease<'a> {
     pool: &'a BufferPool,
-    buffer: Option<Buffer>,
+    buffer: Buffer,
 }
 
 impl Deref for Lease<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        let buffer = self.buffer.as_ref().expect("present until drop");
-        &buffer.storage[buffer.start..][..MAX_READ_BYTES as usize]
+        &self.buffer.storage[self.buffer.start..][..MAX_READ_BYTES as usize]
     }
 }
 
 impl DerefMut for Lease<'_> {
     fn deref_mut(&mut self) -> &mut [u8] {
-        let buffer = self.buffer.as_mut().expect("present until drop");
-        &mut buffer.storage[buffer.start..][..MAX_READ_BYTES as usize]
+        &mut self.buffer.storage[self.buffer.start..][..MAX_READ_BYTES as usize]
     }
 }
 
 impl Drop for Lease<'_> {
     fn drop(&mut self) {
-        if let Some(buffer) = self.buffer.take() {
-            self.pool.free.lock().push(buffer);
-            self.pool.returned.notify_one();
-        }
+        self.pool.free.lock().push(std::mem::take(&mut self.buffer));
+        self.pool.returned.notify_one();
     }
 }
 

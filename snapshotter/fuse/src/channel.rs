@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::buffers::BufferPool;
 use crate::filesystem::Errno;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Slot};
 use crate::protocol::{self, Capabilities};
 
 /// The sending half of a connection: everything that a reply needs, shared by the serving threads and by the replies
@@ -27,8 +27,6 @@ pub(crate) struct Channel {
     answered: Condvar,
     pub(crate) requests: AtomicU64,
     pub(crate) reads: AtomicU64,
-    pub(crate) resent: AtomicU64,
-    pub(crate) errors: AtomicU64,
 }
 
 impl Channel {
@@ -44,8 +42,6 @@ impl Channel {
             answered: Condvar::new(),
             requests: AtomicU64::new(0),
             reads: AtomicU64::new(0),
-            resent: AtomicU64::new(0),
-            errors: AtomicU64::new(0),
         }
     }
 
@@ -70,6 +66,13 @@ impl Channel {
         *unanswered -= 1;
         if *unanswered == 0 {
             self.answered.notify_all();
+        }
+    }
+
+    /// Removes a request from the ledger, if it is in one.
+    pub(crate) fn strike(&self, noted: Option<Slot>) {
+        if let (Some(ledger), Some(slot)) = (self.ledger.get(), noted) {
+            ledger.strike(slot);
         }
     }
 
@@ -118,10 +121,9 @@ impl Channel {
         }
     }
 
-    pub(crate) fn notify(&self, code: i32, payload: &[u8], tail: &[u8]) -> io::Result<()> {
-        let header = protocol::out_header(0, code, payload.len() + tail.len());
-        let parts = [IoSlice::new(&header), IoSlice::new(payload), IoSlice::new(tail)];
-        nix::sys::uio::writev(&self.device, &parts)?;
+    pub(crate) fn notify(&self, code: i32, payload: &[u8]) -> io::Result<()> {
+        let header = protocol::out_header(0, code, payload.len());
+        nix::sys::uio::writev(&self.device, &[IoSlice::new(&header), IoSlice::new(payload)])?;
         Ok(())
     }
 }

@@ -1,9 +1,8 @@
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno as Os;
-use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
+use nix::fcntl::{OFlag, open};
 use nix::mount::MsFlags;
 use nix::sys::stat::Mode;
 
@@ -42,7 +41,8 @@ impl FuseDevice {
 
     /// Takes over a connection whose descriptor was parked elsewhere.
     pub fn from_fd(fd: OwnedFd) -> Result<Self, DeviceError> {
-        set_nonblocking(&fd).map_err(|errno| DeviceError::Open(errno.into()))?;
+        // The serving threads wait in epoll, never in `read`, so that they can be stopped without losing a request.
+        rustix::io::ioctl_fionbio(&fd, true).map_err(|errno| DeviceError::Open(errno.into()))?;
         Ok(Self { fd, mount_point: None, ledger: None, resends: true })
     }
 
@@ -77,8 +77,6 @@ pub enum DeviceError {
 
 impl Privileges {
     fn arguments(self, fd: &OwnedFd) -> (&'static str, MsFlags, String) {
-        use std::os::fd::AsRawFd;
-
         let owner = format!("fd={},rootmode=40000,user_id=0,group_id=0,default_permissions", fd.as_raw_fd());
         let read_only = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME;
         match self {
@@ -92,11 +90,4 @@ impl Privileges {
             Self::Container => ("fuse.d7y-tree", read_only, owner + ",allow_other"),
         }
     }
-}
-
-/// The serving threads wait in epoll, never in `read`, so that they can be stopped without losing a request.
-fn set_nonblocking(fd: impl AsFd) -> Result<(), Os> {
-    let flags = OFlag::from_bits_retain(fcntl(fd.as_fd(), FcntlArg::F_GETFL)?);
-    fcntl(fd.as_fd(), FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
-    Ok(())
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use d7y_types::ByteRange;
 
 use crate::channel::Channel;
-use crate::filesystem::{DirectorySink, Errno, Filesystem, NodeId, XattrNames};
+use crate::filesystem::{DirectorySink, Errno, Filesystem, NodeId};
 use crate::ledger::Slot;
 use crate::process;
 use crate::protocol::{
@@ -25,31 +25,15 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     /// Handles one whole request. It is answered when this returns, except for a READ whose reply the filesystem
-    /// has kept.
-    pub(crate) fn handle(&self, request: &[u8]) {
-        let noted = self.channel.ledger.get().and_then(|ledger| ledger.note(request));
-        self.handle_noted(request, noted);
-    }
-
-    /// The same of a request that has been written down.
-    pub(crate) fn handle_noted(&self, request: &[u8], noted: Option<Slot>) {
+    /// has kept. `noted` is its place in the ledger.
+    pub(crate) fn handle(&self, request: &[u8], noted: Option<Slot>) {
         let Ok((header, body)) = Header::parse(request) else {
             tracing::error!(bytes = request.len(), "cannot answer a FUSE request with a truncated header");
             return;
         };
         self.channel.requests.fetch_add(1, Ordering::Relaxed);
-        if header.is_resent() {
-            self.channel.resent.fetch_add(1, Ordering::Relaxed);
-        }
         match header.operation(body) {
-            Ok(Operation::Forget { lookups }) => {
-                self.strike(noted);
-                self.filesystem.forget(header.node, lookups);
-            }
-            Ok(Operation::BatchForget(forgets)) => {
-                self.strike(noted);
-                forgets.for_each(|(node, lookups)| self.filesystem.forget(node, lookups));
-            }
+            Ok(Operation::Forget) => self.channel.strike(noted),
             Ok(operation) => {
                 self.channel.switch_interrupts_off(header.unique);
                 self.answer(header.node, operation, Reply::new(&self.channel, header.unique, noted));
@@ -61,15 +45,9 @@ impl Dispatcher {
         }
     }
 
-    /// Of what has no answer.
-    fn strike(&self, noted: Option<Slot>) {
-        if let (Some(ledger), Some(slot)) = (self.channel.ledger.get(), noted) {
-            ledger.strike(slot);
-        }
-    }
-
     fn answer(&self, node: NodeId, operation: Operation<'_>, reply: Reply) {
         let filesystem = &self.filesystem;
+        let number = || filesystem.inode_number(node);
         match operation {
             Operation::Read { offset, size } => self.read(node, ByteRange::new(offset, size.into()), reply),
             Operation::Lookup { name: b"." } => {
@@ -77,36 +55,20 @@ impl Dispatcher {
                 filesystem.open_handle(node, Box::new(move || look_up(&*later, node, b".", reply)));
             }
             Operation::Lookup { name } => look_up(&**filesystem, node, name, reply),
-            Operation::GetAttributes => {
-                let attributes = filesystem.attributes(node);
-                reply.result(
-                    attributes.map(|found| protocol::attributes_reply(filesystem.inode_number(node), &found)),
-                );
-            }
-            Operation::GetExtendedStatus => {
-                let attributes = filesystem.attributes(node);
-                reply.result(
-                    attributes
-                        .map(|found| protocol::extended_status_reply(filesystem.inode_number(node), &found)),
-                );
-            }
+            Operation::GetAttributes => reply.result(
+                filesystem.attributes(node).map(|found| protocol::attributes_reply(number(), &found)),
+            ),
+            Operation::GetExtendedStatus => reply.result(
+                filesystem.attributes(node).map(|found| protocol::extended_status_reply(number(), &found)),
+            ),
             Operation::GetFlags { size } => reply.data(protocol::flags_reply(size)),
             Operation::ReadLink => reply.result(filesystem.read_link(node)),
             Operation::ReadDirectory(list) => self.read_directory(node, list, reply),
-            Operation::StatFs => {
-                reply.result(filesystem.statfs().map(|found| protocol::statistics_reply(&found)))
+            Operation::StatFs => reply.data(&protocol::statistics_reply()),
+            Operation::GetXattr { name, size } => {
+                xattr(filesystem.get_xattr(node, OsStr::from_bytes(name)), size, reply)
             }
-            Operation::GetXattr { name, size } => match filesystem.get_xattr(node, OsStr::from_bytes(name)) {
-                Ok(value) => xattr(&value, size, reply),
-                Err(errno) => reply.error(errno),
-            },
-            Operation::ListXattr { size } => {
-                let mut names = XattrNames::default();
-                match filesystem.list_xattr(node, &mut names) {
-                    Ok(()) => xattr(names.as_bytes(), size, reply),
-                    Err(errno) => reply.error(errno),
-                }
-            }
+            Operation::ListXattr { size } => xattr(filesystem.list_xattr(node), size, reply),
             Operation::Init(request) => self.init(&request, reply),
             Operation::Open => filesystem.open(node, OpenReply(reply)),
             Operation::Release => {
@@ -116,7 +78,7 @@ impl Dispatcher {
             Operation::End => reply.data(&[]),
             Operation::Modify => reply.error(Errno::READ_ONLY),
             Operation::OpenDirectory | Operation::Unsupported => reply.error(Errno::NO_SYSTEM_CALL),
-            Operation::Forget { .. } | Operation::BatchForget(_) => unreachable!("have no reply"),
+            Operation::Forget => unreachable!("has no reply"),
         }
     }
 
@@ -132,11 +94,10 @@ impl Dispatcher {
     }
 
     fn read_directory(&self, node: NodeId, list: ListRequest, reply: Reply) {
-        let ListRequest { offset, size, listing } = list;
         let mut buffer = self.channel.buffers.take();
-        let room = buffer.len().min(size as usize);
-        let mut sink = DirectorySink::new(&*self.filesystem, listing, &mut buffer[..room]);
-        let result = self.filesystem.read_directory(node, offset, &mut sink);
+        let room = buffer.len().min(list.size as usize);
+        let mut sink = DirectorySink::new(&*self.filesystem, node, list, &mut buffer[..room]);
+        let result = self.filesystem.read_directory(node, &mut sink);
         let used = sink.used();
         reply.result(result.map(|()| &buffer[..used]));
     }
@@ -178,10 +139,10 @@ fn look_up(filesystem: &dyn Filesystem, parent: NodeId, name: &[u8], reply: Repl
 }
 
 /// A size of 0 asks how large the value is.
-fn xattr(value: &[u8], size: u32, reply: Reply) {
-    match u32::try_from(value.len()) {
-        Ok(bytes) if size == 0 => reply.data(&protocol::xattr_size_reply(bytes)),
-        Ok(bytes) if bytes <= size => reply.data(value),
-        _ => reply.error(Errno::RANGE),
-    }
+fn xattr(value: Result<Vec<u8>, Errno>, size: u32, reply: Reply) {
+    reply.result(value.and_then(|value| match u32::try_from(value.len()) {
+        Ok(bytes) if size == 0 => Ok(protocol::xattr_size_reply(bytes).into()),
+        Ok(bytes) if bytes <= size => Ok(value),
+        _ => Err(Errno::RANGE),
+    }));
 }

@@ -1,13 +1,11 @@
-use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::io;
-use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 
 use d7y_types::ByteRange;
 
 use crate::background::BackgroundReads;
-use crate::protocol::{DirectoryRecord, Listing, Plus};
+use crate::protocol::{DirectoryRecord, ListRequest, Listing, Plus};
 use crate::reply::{OpenReply, ReadReply};
 
 /// A read-only filesystem that the kernel asks about.
@@ -53,9 +51,8 @@ pub trait Filesystem: Send + Sync + 'static {
     /// mounted, so it must never stand for bytes that merely could not be had: that is [`ReadReply::error`].
     fn read(&self, node: NodeId, range: ByteRange, reply: ReadReply);
 
-    /// Lists a directory from `offset`: 0, or the [`DirectoryEntry::next`] of the last entry that the kernel took.
-    /// Adds entries, `.` and `..` included, until the directory ends or the sink breaks.
-    fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno>;
+    /// Lists a directory with one call of [`DirectorySink::fill`].
+    fn read_directory(&self, node: NodeId, sink: &mut DirectorySink<'_>) -> Result<(), Errno>;
 
     fn background_reads(&self) -> BackgroundReads {
         BackgroundReads::default()
@@ -79,27 +76,20 @@ pub trait Filesystem: Send + Sync + 'static {
     /// An open has ended, and the kernel has its answer.
     fn released(&self, _node: NodeId) {}
 
-    fn read_link(&self, _node: NodeId) -> Result<Cow<'_, [u8]>, Errno> {
+    fn read_link(&self, _node: NodeId) -> Result<Vec<u8>, Errno> {
         Err(Errno::INVALID)
     }
 
     /// The value of an extended attribute. [`Errno::NO_SYSTEM_CALL`] (the default) tells the kernel that there are
     /// none in the whole filesystem, and it stops asking.
-    fn get_xattr(&self, _node: NodeId, _name: &OsStr) -> Result<Cow<'_, [u8]>, Errno> {
+    fn get_xattr(&self, _node: NodeId, _name: &OsStr) -> Result<Vec<u8>, Errno> {
         Err(Errno::NO_SYSTEM_CALL)
     }
 
-    /// The names of a node's extended attributes.
-    fn list_xattr(&self, _node: NodeId, _names: &mut XattrNames) -> Result<(), Errno> {
+    /// The names of a node's extended attributes, each followed by a NUL.
+    fn list_xattr(&self, _node: NodeId) -> Result<Vec<u8>, Errno> {
         Err(Errno::NO_SYSTEM_CALL)
     }
-
-    fn statfs(&self) -> Result<Statistics, Errno> {
-        Ok(Statistics::default())
-    }
-
-    /// The kernel has dropped `lookups` of its references to a node.
-    fn forget(&self, _node: NodeId, _lookups: u64) {}
 }
 
 /// The filesystem's own name for a file.
@@ -175,95 +165,57 @@ impl FileKind {
     }
 }
 
-/// What `statfs(2)` reports. Nothing is free: the filesystem is read-only.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Statistics {
-    pub blocks: u64,
-    pub files: u64,
-    /// Bytes per block.
-    pub block_bytes: u32,
-    /// The longest name, in bytes.
-    pub name_bytes: u32,
-}
-
-impl Default for Statistics {
-    fn default() -> Self {
-        Self { blocks: 0, files: 0, block_bytes: 4096, name_bytes: 255 }
-    }
-}
-
-/// One name of a directory.
-#[derive(Debug, Clone, Copy)]
-pub struct DirectoryEntry<'a> {
-    pub name: &'a OsStr,
-    pub node: NodeId,
-    pub kind: FileKind,
-    /// The offset that continues after this entry; never 0.
-    pub next: u64,
-}
-
 /// Takes the entries of a directory, as many as the kernel has room for.
 pub struct DirectorySink<'a> {
     filesystem: &'a dyn Filesystem,
-    listing: Listing,
+    directory: NodeId,
+    request: ListRequest,
     out: &'a mut [u8],
     used: usize,
 }
 
 impl<'a> DirectorySink<'a> {
-    pub(crate) fn new(filesystem: &'a dyn Filesystem, listing: Listing, out: &'a mut [u8]) -> Self {
-        Self { filesystem, listing, out, used: 0 }
+    pub(crate) fn new(
+        filesystem: &'a dyn Filesystem,
+        directory: NodeId,
+        request: ListRequest,
+        out: &'a mut [u8],
+    ) -> Self {
+        Self { filesystem, directory, request, out, used: 0 }
     }
 
-    /// Breaks when the entry did not fit: it was not taken, and the listing ends here.
-    pub fn add(&mut self, entry: &DirectoryEntry<'_>) -> ControlFlow<()> {
-        let found = match self.listing {
-            Listing::Plain => None,
-            Listing::Plus => self.look_up(entry),
-        };
-        let plus = match (self.listing, &found) {
-            (Listing::Plain, _) => Plus::No,
-            (Listing::Plus, None) => Plus::NameOnly,
-            (Listing::Plus, Some(found)) => Plus::Entry(found),
-        };
-        let name = entry.name.as_bytes();
-        let number = self.filesystem.inode_number(entry.node);
-        let record = DirectoryRecord { name, number, kind: entry.kind, next: entry.next, plus };
-        match record.encode(&mut self.out[self.used..]) {
-            Some(bytes) => {
-                self.used += bytes;
-                ControlFlow::Continue(())
-            }
-            None => ControlFlow::Break(()),
+    /// Adds `.`, `..` and the `entries`, beginning where the kernel's last request has ended. Their order must not change.
+    /// `describe` is called only for entries that the kernel does not have yet.
+    pub fn fill<'n, T>(
+        &mut self,
+        parent: NodeId,
+        entries: impl IntoIterator<Item = T>,
+        describe: impl Fn(T) -> (&'n OsStr, NodeId, FileKind),
+    ) {
+        let offset = self.request.offset as usize;
+        let dots = [(".", self.directory), ("..", parent)];
+        let rest = entries.into_iter().skip(offset.saturating_sub(dots.len())).map(describe);
+        let dots = dots.map(|(name, node)| (OsStr::new(name), node, FileKind::Directory));
+        for ((name, node, kind), at) in dots.into_iter().skip(offset).chain(rest).zip(self.request.offset..) {
+            let (name, number) = (name.as_bytes(), self.filesystem.inode_number(node));
+            let record = DirectoryRecord { name, number, kind, next: at + 1, plus: self.plus(name, node) };
+            let Some(bytes) = record.encode(&mut self.out[self.used..]) else { break };
+            self.used += bytes;
         }
     }
 
     /// The kernel takes no attributes for `.` and `..`.
-    fn look_up(&self, entry: &DirectoryEntry<'_>) -> Option<Entry> {
-        if matches!(entry.name.as_bytes(), b"." | b"..") {
-            return None;
+    fn plus(&self, name: &[u8], node: NodeId) -> Plus {
+        let entry = |attributes| Plus::Entry(Entry { node, attributes });
+        match self.request.listing {
+            Listing::Plain => Plus::No,
+            Listing::Plus if matches!(name, b"." | b"..") => Plus::NameOnly,
+            Listing::Plus => self.filesystem.attributes(node).map_or(Plus::NameOnly, entry),
         }
-        let attributes = self.filesystem.attributes(entry.node).ok()?;
-        Some(Entry { node: entry.node, attributes })
     }
 
     pub(crate) fn used(&self) -> usize {
         self.used
-    }
-}
-
-/// Collects the names of extended attributes.
-#[derive(Debug, Default)]
-pub struct XattrNames(Vec<u8>);
-
-impl XattrNames {
-    pub fn push(&mut self, name: &OsStr) {
-        self.0.extend_from_slice(name.as_bytes());
-        self.0.push(0);
-    }
-
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        &self.0
     }
 }
 

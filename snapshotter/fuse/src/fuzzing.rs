@@ -17,7 +17,6 @@ fn exercise(request: &[u8]) {
     let Ok((header, body)) = Header::parse(request) else { return };
     match header.operation(body) {
         Ok(Operation::Init(init)) => drop(init_reply(&init, 4096, 0, crate::BackgroundReads::default())),
-        Ok(Operation::BatchForget(forgets)) => assert!(forgets.count() * 16 <= body.len()),
         Ok(Operation::Lookup { name } | Operation::GetXattr { name, .. }) => {
             assert!(!name.is_empty() && !name.contains(&0), "a name ends in its only NUL");
         }

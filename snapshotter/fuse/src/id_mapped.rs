@@ -57,9 +57,7 @@ pub fn probe_id_mapped_mounts(layers: &Path, mounts: &Path) -> io::Result<IdMapp
 pub fn probe_id_mapped_fuse(fuse: &Path, scratch: &Path, others: &[&Path]) -> io::Result<IdMappedMounts> {
     let namespace = match user_namespace() {
         Ok(namespace) => namespace,
-        Err(error) => {
-            return Ok(IdMappedMounts::Refused(sentence("user namespaces are unavailable", &error)));
-        }
+        Err(error) => return Ok(refused("user namespaces are unavailable", &error)),
     };
     let map = |path: &Path| {
         let tree = open_tree(CWD, path, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
@@ -78,15 +76,14 @@ pub fn probe_id_mapped_fuse(fuse: &Path, scratch: &Path, others: &[&Path]) -> io
     };
     if let Err(error) = mapped {
         let what = "idmapped mounts of FUSE need Linux 6.12, and a reboot after an upgrade from d7y 0.5.0";
-        return Ok(IdMappedMounts::Refused(sentence(what, &error)));
+        return Ok(refused(what, &error));
     }
-    let refused = others.iter().find_map(|path| Some((path, map(path).err()?)));
-    Ok(refused.map_or(IdMappedMounts::Work, |(path, error)| {
-        IdMappedMounts::Refused(sentence(
-            &format!("{} does not support idmapped mounts", path.display()),
-            &error,
-        ))
-    }))
+    Ok(match others.iter().find_map(|path| Some((path, map(path).err()?))) {
+        Some((path, error)) => {
+            refused(&format!("{} does not support idmapped mounts", path.display()), &error)
+        }
+        None => IdMappedMounts::Work,
+    })
 }
 
 struct NoFiles;
@@ -104,7 +101,7 @@ impl Filesystem for NoFiles {
         reply.error(Errno::IS_A_DIRECTORY);
     }
 
-    fn read_directory(&self, _: NodeId, _: u64, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
+    fn read_directory(&self, _: NodeId, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
         Ok(())
     }
 
@@ -128,32 +125,26 @@ impl Probe<'_> {
         }
         fs::write(source.join(PLAIN_FILE), "")?;
         chown(&upper, Some(OWNER), Some(OWNER))?;
-        if let Err(error) = mount_probe_image(self.layers, &erofs) {
-            if let MountError::Image(error) = error {
-                return Err(error);
-            }
-            return Ok(IdMappedMounts::Refused(sentence(
-                "this kernel does not mount EROFS from plain files",
-                &error,
-            )));
+        match mount_probe_image(self.layers, &erofs) {
+            Ok(()) => {}
+            Err(MountError::Image(error)) => return Err(error),
+            Err(error) => return Ok(refused("this kernel does not mount EROFS from plain files", &error)),
         }
         bind_read_only(&source, &plain).map_err(io::Error::other)?;
         let namespace = match user_namespace() {
             Ok(namespace) => namespace,
-            Err(error) => {
-                return Ok(IdMappedMounts::Refused(sentence("user namespaces are unavailable", &error)));
-            }
+            Err(error) => return Ok(refused("user namespaces are unavailable", &error)),
         };
         if let Err(error) = mount_id_mapped(&self.mounts.join("lowers"), &mapped, namespace.as_fd()) {
             let what = "this kernel does not support idmapped mounts of EROFS or of this file system";
-            return Ok(IdMappedMounts::Refused(sentence(what, &error)));
+            return Ok(refused(what, &error));
         }
         let lowers = [mapped.join("erofs"), mapped.join("plain")];
         let writable = OverlayUpper { upper: &upper, work: &work };
         match mount_overlay(&[&lowers[0], &lowers[1]], Some(writable), &merged) {
             Ok(()) => found(&merged),
             Err(MountError::Mount { source, .. }) => {
-                Ok(IdMappedMounts::Refused(sentence("overlayfs does not support idmapped layers", &source)))
+                Ok(refused("overlayfs does not support idmapped layers", &source))
             }
             Err(error) => Err(io::Error::other(error)),
         }
@@ -185,8 +176,8 @@ fn found(merged: &Path) -> io::Result<IdMappedMounts> {
     Ok(IdMappedMounts::Work)
 }
 
-fn sentence(what: &str, error: &dyn std::fmt::Display) -> String {
-    format!("{what}: {error}")
+fn refused(what: &str, error: &dyn std::fmt::Display) -> IdMappedMounts {
+    IdMappedMounts::Refused(format!("{what}: {error}"))
 }
 
 /// Clones the tree of mounts at `source` to `target`, its files owned as `namespace` maps them.

@@ -47,10 +47,7 @@ mod unserved;
 pub use background::{BackgroundReads, set_background_reads};
 pub use cached::cached_bytes;
 pub use device::{DeviceError, FuseDevice, Privileges};
-pub use filesystem::{
-    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Statistics,
-    Timestamp, XattrNames,
-};
+pub use filesystem::{Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Timestamp};
 pub use passthrough::{OpenKind, Opens};
 pub use protocol::MAX_READ_BYTES;
 pub use reply::{OpenReply, ReadReply, Unread};

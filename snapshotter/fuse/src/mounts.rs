@@ -4,7 +4,7 @@
 //! `device=` does not work.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno as Os;
@@ -77,8 +77,6 @@ pub enum MountError {
     Table(#[source] io::Error),
     #[error("cannot set the read-ahead of {0}")]
     ReadAhead(PathBuf, #[source] io::Error),
-    #[error("cannot abort the FUSE connection of {0}")]
-    Abort(PathBuf, #[source] io::Error),
 }
 
 /// Mounts an EROFS image from plain files, read-only.
@@ -271,31 +269,6 @@ fn below_id_map(stacked: &Path) -> Option<&Path> {
     let is_clone =
         |it: &&Path| it.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"ovl-idmapped"));
     stacked.strip_prefix(stacked.ancestors().find(is_clone)?).ok()
-}
-
-/// Fails every request of a FUSE mount, waiting and to come, for good: what stands on it has to be started anew. The last
-/// resort of whoever takes a node down, and of tests; no daemon does it by itself, because a reader that waits goes on as
-/// soon as there is a server again, and one that was failed does not (docs/how-to/maintain.md).
-///
-/// Through fusectl where that is mounted, else by a forced unmount, which aborts first and may leave the mount in
-/// place when it is in use.
-pub fn abort_connection(mount_point: &Path) -> Result<(), MountError> {
-    let fail = |error| MountError::Abort(mount_point.into(), error);
-    let mount = mount_table::find(mount_point).map_err(fail)?;
-    if !mount.file_system.starts_with("fuse") {
-        return Err(fail(io::Error::new(io::ErrorKind::InvalidInput, mount.file_system)));
-    }
-    let control = format!("/sys/fs/fuse/connections/{}/abort", mount.device.1);
-    let control = std::fs::OpenOptions::new().write(true).open(control);
-    match control.and_then(|mut control| control.write_all(b"1")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            match umount2(&mount.path, MntFlags::MNT_FORCE) {
-                Ok(()) | Err(Os::EBUSY) => Ok(()),
-                Err(errno) => Err(fail(errno.into())),
-            }
-        }
-        written => written.map_err(fail),
-    }
 }
 
 fn mount_error(file_system: &'static str, target: &Path) -> impl FnOnce(Os) -> MountError {

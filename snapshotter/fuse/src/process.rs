@@ -2,6 +2,8 @@
 
 use std::io;
 
+use rustix::process::configure_io_flusher_behavior;
+
 /// Just above "never kill": the kernel reserves -1000 for that, and a leak of ours must not take the node down.
 const OOM_SCORE_ADJ: &str = "-999";
 
@@ -18,7 +20,7 @@ pub struct ReclaimProtection {
 /// Protects the process as far as its privileges go. Call it in `main`, before the first thread.
 pub fn protect_from_reclaim() -> ReclaimProtection {
     ReclaimProtection {
-        io_flusher: set_io_flusher(),
+        io_flusher: configure_io_flusher_behavior(true).map_err(io::Error::from),
         oom_score: std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ),
     }
 }
@@ -26,18 +28,7 @@ pub fn protect_from_reclaim() -> ReclaimProtection {
 /// The calling thread's part of it, for threads that somebody else may have started first; a refusal has been reported
 /// by [`protect_from_reclaim`].
 pub(crate) fn protect_thread() {
-    let _ = set_io_flusher();
-}
-
-#[allow(unsafe_code, reason = "no crate wraps PR_SET_IO_FLUSHER")]
-fn set_io_flusher() -> io::Result<()> {
-    const PR_SET_IO_FLUSHER: libc::c_int = 57;
-    const ON: libc::c_ulong = 1;
-    const UNUSED: libc::c_ulong = 0;
-    // SAFETY: this prctl takes integers only (the kernel insists on the unused ones being 0) and changes nothing but
-    // allocation flags of the calling thread; no memory of ours is read or written.
-    let result = unsafe { libc::prctl(PR_SET_IO_FLUSHER, ON, UNUSED, UNUSED, UNUSED) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    let _ = configure_io_flusher_behavior(true);
 }
 
 /// Of this kernel: 64 KiB on some arm64 machines.

@@ -7,7 +7,7 @@ mod encoder;
 
 use self::encoder::Encoder;
 use crate::background::BackgroundReads;
-use crate::filesystem::{Attributes, Entry, FileKind, NodeId, Statistics};
+use crate::filesystem::{Attributes, Entry, FileKind, NodeId};
 
 /// The largest READ (and READDIR) that the kernel is told to send, in bytes: 256 pages, what
 /// `/proc/sys/fs/fuse/max_pages_limit` allows by default.
@@ -32,6 +32,7 @@ const DIRENT_BYTES: usize = 24;
 /// request buffer, not that of reads).
 const MAX_WRITE_BYTES: u32 = 4096;
 const PAGE_BYTES: u32 = 4096;
+const MAX_NAME_BYTES: u32 = 255;
 
 /// How long the kernel may keep entries and attributes, in seconds: everything served is immutable. (136 years; the
 /// kernel clamps it to what its clock can express.)
@@ -40,9 +41,6 @@ const VALID_SECONDS: u64 = u32::MAX as u64;
 /// The ioctls that read a file's flags, as x86-64 and arm64 number them.
 const FS_IOC_GETFLAGS: u32 = 0x8008_6601;
 const FS_IOC_FSGETXATTR: u32 = 0x801c_581f;
-
-/// `FUSE_UNIQUE_RESEND`: marks a request that the kernel has sent before.
-pub(crate) const UNIQUE_RESEND: u64 = 1 << 63;
 
 /// What INIT negotiates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,10 +113,8 @@ pub(crate) enum Operation<'a> {
     Lookup {
         name: &'a [u8],
     },
-    Forget {
-        lookups: u64,
-    },
-    BatchForget(Forgets<'a>),
+    /// FORGET and BATCH_FORGET, which have no reply. Node ids are permanent, so there is nothing to release.
+    Forget,
     GetAttributes,
     /// STATX, which the kernel sends when a program asks for the birth time (Linux 6.6).
     GetExtendedStatus,
@@ -160,21 +156,6 @@ pub(crate) struct InitRequest {
     flags: u64,
 }
 
-/// The `(node, lookups)` pairs of a BATCH_FORGET.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Forgets<'a>(&'a [u8]);
-
-impl Iterator for Forgets<'_> {
-    type Item = (NodeId, u64);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut parser = Parser(self.0);
-        let pair = (NodeId(parser.u64().ok()?), parser.u64().ok()?);
-        self.0 = parser.0;
-        Some(pair)
-    }
-}
-
 impl Header {
     /// Splits a request into its header and its body.
     pub(crate) fn parse(request: &[u8]) -> Result<(Self, &[u8]), Malformed> {
@@ -187,16 +168,11 @@ impl Header {
         Ok((header, &request[IN_HEADER_BYTES..]))
     }
 
-    /// Whether the kernel has sent this request before, to a server that did not answer it.
-    pub(crate) fn is_resent(self) -> bool {
-        self.unique & UNIQUE_RESEND != 0
-    }
-
     pub(crate) fn operation(self, body: &[u8]) -> Result<Operation<'_>, Malformed> {
         let mut body = Parser(body);
         Ok(match self.opcode {
             1 => Operation::Lookup { name: body.name()? },
-            2 => Operation::Forget { lookups: body.u64()? },
+            2 | 42 => Operation::Forget,
             3 => Operation::GetAttributes,
             5 => Operation::ReadLink,
             14 => Operation::Open,
@@ -220,7 +196,6 @@ impl Header {
             18 => Operation::Release,
             29 | 38 => Operation::End,
             39 => body.ioctl()?,
-            42 => Operation::BatchForget(body.forgets()?),
             52 => Operation::GetExtendedStatus,
             // SETATTR, SYMLINK, MKNOD, MKDIR, UNLINK, RMDIR, RENAME, LINK, WRITE, SETXATTR, REMOVEXATTR, CREATE,
             // FALLOCATE, RENAME2, COPY_FILE_RANGE, TMPFILE
@@ -280,13 +255,6 @@ impl<'a> Parser<'a> {
         let (max_readahead, low) = (self.u32()?, u64::from(self.u32()?));
         let high = if low & Capabilities::INIT_EXT != 0 { u64::from(self.u32()?) } else { 0 };
         Ok(InitRequest { major, minor, max_readahead, flags: high << 32 | low })
-    }
-
-    fn forgets(&mut self) -> Result<Forgets<'a>, Malformed> {
-        let count = self.u32()? as usize;
-        let _padding = self.u32()?;
-        let bytes = count.checked_mul(16).ok_or(Malformed)?;
-        self.0.get(..bytes).map(Forgets).ok_or(Malformed)
     }
 }
 
@@ -356,17 +324,10 @@ pub(crate) fn flags_reply(size: u32) -> &'static [u8] {
     ZEROS.get(..16 + size as usize).unwrap_or(ZEROS)
 }
 
-pub(crate) fn statistics_reply(statistics: &Statistics) -> [u8; STATISTICS_BYTES] {
+/// `fuse_statfs_out`. All counts of blocks and files are zero.
+pub(crate) fn statistics_reply() -> [u8; STATISTICS_BYTES] {
     let mut out = [0; STATISTICS_BYTES];
-    Encoder::new(&mut out)
-        .u64(statistics.blocks)
-        .u64(0)
-        .u64(0)
-        .u64(statistics.files)
-        .u64(0)
-        .u32(statistics.block_bytes)
-        .u32(statistics.name_bytes)
-        .u32(statistics.block_bytes);
+    Encoder::new(&mut out).bytes([0; 40]).u32(PAGE_BYTES).u32(MAX_NAME_BYTES).u32(PAGE_BYTES);
     out
 }
 
@@ -384,13 +345,6 @@ pub(crate) fn invalidate_node(node: NodeId) -> [u8; 24] {
     out
 }
 
-/// Payload of `FUSE_NOTIFY_INVAL_ENTRY`, to be followed by the name and a NUL.
-pub(crate) fn invalidate_entry(parent: NodeId, name_bytes: u32) -> [u8; 16] {
-    let mut out = [0; 16];
-    Encoder::new(&mut out).u64(parent.0).u32(name_bytes);
-    out
-}
-
 /// One record of a READDIR or READDIRPLUS reply.
 pub(crate) struct DirectoryRecord<'a> {
     pub(crate) name: &'a [u8],
@@ -399,36 +353,28 @@ pub(crate) struct DirectoryRecord<'a> {
     pub(crate) kind: FileKind,
     /// Where to go on after this record.
     pub(crate) next: u64,
-    pub(crate) plus: Plus<'a>,
+    pub(crate) plus: Plus,
 }
 
-pub(crate) enum Plus<'a> {
+pub(crate) enum Plus {
     /// READDIR: no entry before the record.
     No,
     /// READDIRPLUS, but without attributes: the kernel looks the name up when it needs to.
     NameOnly,
-    Entry(&'a Entry),
+    Entry(Entry),
 }
 
 impl DirectoryRecord<'_> {
-    fn encoded_bytes(&self) -> usize {
-        let entry = if matches!(self.plus, Plus::No) { 0 } else { ENTRY_BYTES };
-        entry + (DIRENT_BYTES + self.name.len()).next_multiple_of(8)
-    }
-
     /// Writes the record to the start of `out`. Returns its length, or nothing when it does not fit.
     pub(crate) fn encode(&self, out: &mut [u8]) -> Option<usize> {
-        let bytes = self.encoded_bytes();
+        let entry_bytes = if matches!(self.plus, Plus::No) { 0 } else { ENTRY_BYTES };
+        let bytes = entry_bytes + (DIRENT_BYTES + self.name.len()).next_multiple_of(8);
         let out = out.get_mut(..bytes)?;
         out.fill(0);
-        let dirent = match self.plus {
-            Plus::No => out,
-            Plus::NameOnly => &mut out[ENTRY_BYTES..],
-            Plus::Entry(entry) => {
-                Encoder::new(out).entry(entry, self.number);
-                &mut out[ENTRY_BYTES..]
-            }
-        };
+        if let Plus::Entry(entry) = &self.plus {
+            Encoder::new(out).entry(entry, self.number);
+        }
+        let dirent = &mut out[entry_bytes..];
         let name_bytes = u32::try_from(self.name.len()).ok()?;
         Encoder::new(dirent).u64(self.number).u64(self.next).u32(name_bytes).u32(self.kind.directory_type());
         dirent[DIRENT_BYTES..][..self.name.len()].copy_from_slice(self.name);

@@ -33,7 +33,8 @@ fn bodies() -> Vec<(u32, Vec<u8>, Operation<'static>)> {
     let get_xattr = Operation::GetXattr { name: b"user.x", size: 64 };
     vec![
         (1, b"name\0".to_vec(), Operation::Lookup { name: b"name" }),
-        (2, 3u64.to_ne_bytes().to_vec(), Operation::Forget { lookups: 3 }),
+        (2, 3u64.to_ne_bytes().to_vec(), Operation::Forget),
+        (42, [words(&[2, 0]), [2u64, 1, 3, 5].map(u64::to_ne_bytes).concat()].concat(), Operation::Forget),
         (3, vec![0; 16], Operation::GetAttributes),
         (5, vec![], Operation::ReadLink),
         (14, vec![0; 8], Operation::Open),
@@ -51,10 +52,6 @@ fn bodies() -> Vec<(u32, Vec<u8>, Operation<'static>)> {
     ]
 }
 
-fn batch_forget() -> (u32, Vec<u8>) {
-    (42, [words(&[2, 0]), [2u64, 1, 3, 5].map(u64::to_ne_bytes).concat()].concat())
-}
-
 fn parse(request: &[u8]) -> Result<Operation<'_>, Malformed> {
     let (header, body) = Header::parse(request).unwrap();
     assert_eq!((header.unique, header.node), (7, NodeId(9)));
@@ -66,20 +63,12 @@ fn requests() {
     for (opcode, body, expected) in bodies() {
         assert_eq!(parse(&request(opcode, &body)), Ok(expected), "opcode {opcode}");
     }
-    let (opcode, body) = batch_forget();
-    match parse(&request(opcode, &body)) {
-        Ok(Operation::BatchForget(found)) => {
-            assert_eq!(Vec::from_iter(found), [(NodeId(2), 1), (NodeId(3), 5)])
-        }
-        other => panic!("{other:?}"),
-    }
 }
 
 /// Every prefix of every request, with a header that admits to the length: an error or a request, never a panic.
 #[test]
 fn truncated_requests() {
-    for (opcode, body) in bodies().into_iter().map(|(opcode, body, _)| (opcode, body)).chain([batch_forget()])
-    {
+    for (opcode, body, _) in bodies() {
         for cut in 0..=body.len() {
             let request = request(opcode, &body[..cut]);
             let _ = parse(&request);
@@ -95,12 +84,9 @@ fn lengths_that_lie() {
     let table: &[(u32, Vec<u8>)] = &[
         (1, b"no end".to_vec()),
         (1, b"\0".to_vec()),
-        (2, vec![0; 7]),
         (15, vec![0; 19]),
         (26, words(&[7, 45, 0])),
         (26, words(&[7, 45, 0, 1 << 30])),
-        (42, words(&[1, 0])),
-        (42, words(&[u32::MAX, 0, 0, 0])),
     ];
     for (opcode, body) in table {
         assert_eq!(parse(&request(*opcode, body)), Err(Malformed), "opcode {opcode}");

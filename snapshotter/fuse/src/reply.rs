@@ -2,7 +2,6 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use d7y_types::ByteRange;
 
@@ -10,7 +9,6 @@ use crate::channel::Channel;
 use crate::filesystem::Errno;
 use crate::ledger::Slot;
 use crate::neighbours::read_with_neighbours;
-use crate::protocol::MAX_READ_BYTES;
 
 /// The right, and the duty, to answer one request.
 ///
@@ -54,14 +52,11 @@ impl Reply {
 impl Drop for Reply {
     fn drop(&mut self) {
         if self.open && !self.channel.is_leaving() {
-            self.channel.errors.fetch_add(1, Ordering::Relaxed);
             self.send_error(Errno::IO);
         }
         // What is left to the successor stays noted.
-        if !self.open
-            && let (Some(ledger), Some(slot)) = (self.channel.ledger.get(), self.noted.take())
-        {
-            ledger.strike(slot);
+        if !self.open {
+            self.channel.strike(self.noted.take());
         }
         self.channel.request_finished();
     }
@@ -89,7 +84,7 @@ pub struct Unread {
 
 impl ReadReply {
     pub(crate) fn new(reply: Reply, asked: u32) -> Self {
-        Self { reply, asked: asked.min(MAX_READ_BYTES) }
+        Self { reply, asked }
     }
 
     /// Answers with bytes from memory. Fewer than asked for say that the file ends there.
@@ -128,7 +123,6 @@ impl ReadReply {
 
     /// Fails the read.
     pub fn error(self, errno: Errno) {
-        self.reply.channel.errors.fetch_add(1, Ordering::Relaxed);
         self.reply.error(errno);
     }
 }

@@ -1,10 +1,8 @@
-use std::ffi::OsStr;
 use std::io;
 use std::num::NonZeroUsize;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -34,7 +32,7 @@ const TAKE_FAILURES_IN_A_ROW: u32 = 64;
 const POLL_TIME: Duration = Duration::from_micros(100);
 
 const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
-const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
+/// Asks the kernel to send again every request that has been taken and not answered, by whomever (Linux 6.9).
 pub(crate) const FUSE_NOTIFY_RESEND: i32 = 7;
 
 /// A running server. Dropping it stops the threads without waiting for them, and never unmounts.
@@ -82,10 +80,6 @@ pub struct Stopped {
 pub struct Counters {
     pub requests: u64,
     pub reads: u64,
-    /// Requests that an earlier server had taken and not answered.
-    pub resent: u64,
-    /// Reads and dropped replies answered with an error.
-    pub errors: u64,
     /// Requests taken and not answered at this moment.
     pub unanswered: usize,
 }
@@ -121,7 +115,11 @@ impl Session {
         let dispatcher = Arc::new(Dispatcher { channel: Arc::clone(&channel), filesystem });
         if start == Start::Fresh {
             shake_hands(&dispatcher)?;
-            raise_read_ahead(mount_point.as_deref());
+            if let Some(mount_point) = &mount_point
+                && let Err(error) = mounts::set_read_ahead_kb(mount_point, mounts::READ_AHEAD_KB)
+            {
+                tracing::warn!(%error, mount_point = %mount_point.display(), "failed to raise the read-ahead; reads will be slow");
+            }
             let resends = resends && channel.negotiated.get().is_some_and(|agreed| agreed.resend());
             if let Some(path) = ledger.as_ref().filter(|_| !resends) {
                 let ledger = Ledger::create(path).map_err(SessionError::Ledger)?;
@@ -136,7 +134,11 @@ impl Session {
         };
         // Before the threads: the kernel wakes one for all that it resends, and each looks before it first sleeps.
         if start == Start::Attached {
-            let resent = if resends { session.resend() } else { Err(Os::EINVAL.into()) };
+            let resent = if resends {
+                session.channel.notify(FUSE_NOTIFY_RESEND, &[])
+            } else {
+                Err(Os::EINVAL.into())
+            };
             match resent {
                 // Before Linux 6.9.
                 Err(error) if error.raw_os_error() == Some(Os::EINVAL as i32) => go_on(&dispatcher, ledger)?,
@@ -147,12 +149,6 @@ impl Session {
             session.spawn(number, &dispatcher)?;
         }
         Ok(session)
-    }
-
-    /// Asks the kernel to send again every request that has been taken and not answered, by whomever
-    /// (`FUSE_NOTIFY_RESEND`, Linux 6.9). Requests in this session's hands come twice; their first reply is void.
-    pub fn resend(&self) -> io::Result<()> {
-        self.channel.notify(FUSE_NOTIFY_RESEND, &[], &[])
     }
 
     /// Whether the kernel agreed to resend, where this session did the handshake itself.
@@ -168,25 +164,14 @@ impl Session {
     /// Drops the kernel's cached pages and attributes of a node. ENOENT: it had none. Not to be called from inside a
     /// [`Filesystem`] method: the kernel may wait for a read of that node.
     pub fn invalidate_node(&self, node: NodeId) -> io::Result<()> {
-        self.channel.notify(FUSE_NOTIFY_INVAL_INODE, &protocol::invalidate_node(node), &[])
-    }
-
-    /// Makes the kernel forget a name. ENOENT: it knew none. Not to be called from inside a [`Filesystem`] method: the
-    /// kernel may hold the directory's lock for a lookup.
-    pub fn invalidate_entry(&self, parent: NodeId, name: &OsStr) -> io::Result<()> {
-        let bytes = u32::try_from(name.len()).map_err(io::Error::other)?;
-        let mut tail = name.as_bytes().to_vec();
-        tail.push(0);
-        self.channel.notify(FUSE_NOTIFY_INVAL_ENTRY, &protocol::invalidate_entry(parent, bytes), &tail)
+        self.channel.notify(FUSE_NOTIFY_INVAL_INODE, &protocol::invalidate_node(node))
     }
 
     pub fn counters(&self) -> Counters {
-        let Channel { requests, reads, resent, errors, .. } = &*self.channel;
+        let Channel { requests, reads, .. } = &*self.channel;
         Counters {
             requests: requests.load(Ordering::Relaxed),
             reads: reads.load(Ordering::Relaxed),
-            resent: resent.load(Ordering::Relaxed),
-            errors: errors.load(Ordering::Relaxed),
             unanswered: self.channel.unanswered(),
         }
     }
@@ -200,7 +185,8 @@ impl Session {
         self.signal_stop();
         let busy_threads = self.threads.wait_until(deadline);
         if busy_threads == 0 {
-            self.join();
+            // Panics of the filesystem are caught per request; the thread itself ends by returning.
+            self.handles.lock().drain(..).for_each(|handle| drop(handle.join()));
         }
         Stopped { unanswered: self.channel.wait_answered(deadline), busy_threads }
     }
@@ -223,23 +209,13 @@ impl Session {
         }
     }
 
-    fn join(&self) {
-        for handle in self.handles.lock().drain(..) {
-            // Panics of the filesystem are caught per request; the thread itself ends by returning.
-            let _ = handle.join();
-        }
-    }
-
     fn spawn(&self, number: usize, dispatcher: &Arc<Dispatcher>) -> Result<(), SessionError> {
         let waiter = Waiter::new(&self.channel, Arc::clone(&self.stop_event)).map_err(set_up)?;
         let worker = Worker { dispatcher: Arc::clone(dispatcher), waiter };
         let running = Running::new(&self.threads);
         let handle = std::thread::Builder::new()
             .name(format!("d7y-fuse-{number}"))
-            .spawn(move || {
-                let end = worker.serve(number);
-                running.end(end);
-            })
+            .spawn(move || running.end(worker.serve(number)))
             .map_err(SessionError::SetUp)?;
         self.handles.lock().push(handle);
         Ok(())
@@ -272,8 +248,7 @@ fn go_on(dispatcher: &Dispatcher, ledger: Option<PathBuf>) -> Result<(), Session
     let (ledger, found) = Ledger::open(&path).map_err(SessionError::Ledger)?;
     let _ = dispatcher.channel.ledger.set(ledger);
     for (slot, request) in found {
-        dispatcher.channel.resent.fetch_add(1, Ordering::Relaxed);
-        dispatcher.handle_noted(&request, Some(slot));
+        dispatcher.handle(&request, Some(slot));
     }
     Ok(())
 }
@@ -287,7 +262,7 @@ fn shake_hands(dispatcher: &Dispatcher) -> Result<(), SessionError> {
     }
     let mut request = vec![0; crate::ledger::REQUEST_BYTES];
     match take(channel, &mut request) {
-        Taken::Request(bytes) => dispatcher.handle(&request[..bytes]),
+        Taken::Request(bytes) => dispatcher.handle(&request[..bytes], None),
         Taken::Nothing => return Err(SessionError::NoHandshake),
         Taken::Ended(end) => return Err(SessionError::Ended(end)),
         Taken::Failed(errno) => return Err(set_up(errno)),
@@ -296,13 +271,6 @@ fn shake_hands(dispatcher: &Dispatcher) -> Result<(), SessionError> {
         return Err(SessionError::KernelTooOld);
     }
     Ok(())
-}
-
-fn raise_read_ahead(mount_point: Option<&Path>) {
-    let Some(mount_point) = mount_point else { return };
-    if let Err(error) = mounts::set_read_ahead_kb(mount_point, mounts::READ_AHEAD_KB) {
-        tracing::warn!(%error, mount_point = %mount_point.display(), "failed to raise the read-ahead; reads will be slow");
-    }
 }
 
 enum Taken {
@@ -369,7 +337,7 @@ impl Worker {
 
     /// A panic answers EIO (the reply is dropped) and costs nothing else.
     fn handle(&self, request: &[u8], noted: Option<Slot>) {
-        if catch_unwind(AssertUnwindSafe(|| self.dispatcher.handle_noted(request, noted))).is_err() {
+        if catch_unwind(AssertUnwindSafe(|| self.dispatcher.handle(request, noted))).is_err() {
             tracing::error!("a FUSE request panicked");
         }
     }

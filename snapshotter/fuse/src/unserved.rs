@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::channel::Channel;
-use crate::filesystem::{Attributes, Errno, FileKind, NodeId, Statistics, Timestamp};
+use crate::filesystem::{Attributes, Errno, FileKind, NodeId, Timestamp};
 use crate::ledger::REQUEST_BYTES;
 use crate::protocol::{self, Header, Operation};
 use crate::session::FUSE_NOTIFY_RESEND;
@@ -39,13 +39,13 @@ pub fn answer_statfs(device: OwnedFd) -> io::Result<()> {
         return Ok(());
     }
     let (channel, mut request) = (Channel::new(device, 0), vec![0; REQUEST_BYTES]);
-    channel.notify(FUSE_NOTIFY_RESEND, &[], &[])?;
+    channel.notify(FUSE_NOTIFY_RESEND, &[])?;
     while let Ok(bytes) = nix::unistd::read(channel.device(), &mut request) {
         let Ok((header, body)) = Header::parse(&request[..bytes]) else { break };
         channel.switch_interrupts_off(header.unique);
         let reply = |payload: &[u8]| channel.reply(header.unique, payload);
         match (header.operation(body), header.node) {
-            (Ok(Operation::StatFs), _) => reply(&protocol::statistics_reply(&Statistics::default())),
+            (Ok(Operation::StatFs), _) => reply(&protocol::statistics_reply()),
             (Ok(Operation::GetAttributes), root @ NodeId::ROOT) => {
                 reply(&protocol::attributes_reply(root.0, &ROOT))
             }
@@ -57,5 +57,5 @@ pub fn answer_statfs(device: OwnedFd) -> io::Result<()> {
             _ => {}
         }
     }
-    channel.notify(FUSE_NOTIFY_RESEND, &[], &[])
+    channel.notify(FUSE_NOTIFY_RESEND, &[])
 }

@@ -107,6 +107,7 @@ pub struct Files {
     runtime: tokio::runtime::Handle,
 }
 
+#[derive(Default)]
 struct Mounted {
     found: Found,
     located: tokio::sync::Mutex<Option<(SystemTime, Arc<Admitted>)>>,
@@ -198,6 +199,10 @@ impl Mounted {
         });
     }
 
+    fn bytes(&self) -> u64 {
+        self.found.version.bytes.unwrap_or_default()
+    }
+
     fn is_small(&self) -> bool {
         self.found.version.bytes <= Some(VERIFIED_FIRST_BYTES)
     }
@@ -219,24 +224,8 @@ impl Files {
         let order =
             watch::Sender::new(if volume.exists { Order::new(sizes.clone()) } else { Order::default() });
         let ahead = Mutex::new(ReadAhead::new(sizes, cache_bytes));
-        let mounted = |found| {
-            let (located, state, detours, wanted, closed, opened, reads, requested, arrival, said) =
-                Default::default();
-            Mounted {
-                found,
-                located,
-                state,
-                detours,
-                wanted,
-                closed,
-                opened,
-                reads,
-                requested,
-                arrival,
-                said,
-            }
-        };
-        let mut all: Vec<_> = files.into_iter().map(mounted).collect();
+        let mut all: Vec<_> =
+            files.into_iter().map(|found| Mounted { found, ..Mounted::default() }).collect();
         let (source, origin) = (Arc::new(source), d7y_sources::origin(config)?);
         for (number, download) in admitted {
             let admitted = Admitted::new(&source, &origin, &all[number].found, download)?;
@@ -332,7 +321,7 @@ impl Files {
             .await;
     }
 
-    /// The whole file at its exact length, unless that takes waiting. Peers up to f4b37489 keep it padded to a whole block.
+    /// The whole file at its exact length, unless that takes waiting. The store may still have it padded to a whole block.
     async fn if_here(&self, number: usize) -> Option<Arc<File>> {
         let file = &self.all[number];
         let is_exact =
@@ -349,10 +338,7 @@ impl Files {
     async fn stored(&self, file: &Mounted) -> Option<File> {
         let asking = async {
             let download = self.locate(file).await.ok()?.located.download();
-            let wanted = GetFile {
-                only_here: true,
-                ..self.source.wanted(&file.found, &download, &self.policy.choice)
-            };
+            let wanted = GetFile { only_here: true, ..self.wanted(file, &download) };
             // The peer hashes a file first whose table no key of the cluster has signed.
             let (progress, whole) = self.peer.get_file(wanted, self.patience, self.patience).await.ok()?;
             whole.filter(|_| Some(progress.bytes_total) == file.found.version.bytes)
@@ -363,6 +349,11 @@ impl Files {
     /// A file whose pages the kernel is to forget, because it does not match its digest or will be passed through.
     pub async fn next_to_uncache(&self) -> usize {
         self.unwanted_pages.1.lock().await.recv().await.expect("the sender lives as long")
+    }
+
+    /// The file as the peer knows it.
+    fn wanted(&self, file: &Mounted, download: &Download) -> GetFile {
+        self.source.wanted(&file.found, download, &self.policy.choice)
     }
 
     async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Got> {
@@ -382,7 +373,7 @@ impl Files {
                 }
             }
             let is_last = admitted.located.download().digest.is_some()
-                && file.requested.lock().add(range, file.found.version.bytes.unwrap_or_default());
+                && file.requested.lock().add(range, file.bytes());
             let part = async {
                 let got = self.part(file, range).await;
                 // Only now: the rest is not to stand before the first read.
@@ -408,7 +399,7 @@ impl Files {
         loop {
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
-            let wanted = Some(self.source.wanted(&file.found, &download, &self.policy.choice));
+            let wanted = Some(self.wanted(file, &download));
             let ask = ReadFile {
                 wanted,
                 offset: range.offset,

@@ -1,6 +1,5 @@
 //! The directories of a mount. Node ids follow from the plan alone, and so are the same in every server: even for files, odd for directories.
 
-use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::sync::Arc;
@@ -8,8 +7,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use d7y_command::table::amount;
 use d7y_fuse::{
-    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
-    ReadReply, Timestamp,
+    Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply, ReadReply, Timestamp,
 };
 use d7y_sources::Problem;
 use d7y_types::ByteRange;
@@ -114,13 +112,8 @@ impl Tree {
 
 impl fmt::Display for Tree {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} file{}, {}",
-            self.sizes.len(),
-            if self.sizes.len() == 1 { "" } else { "s" },
-            amount(self.bytes())
-        )
+        let plural = if self.sizes.len() == 1 { "" } else { "s" };
+        write!(f, "{} file{plural}, {}", self.sizes.len(), amount(self.bytes()))
     }
 }
 
@@ -176,21 +169,17 @@ impl Filesystem for Served {
         }
     }
 
-    fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
+    fn read_directory(&self, node: NodeId, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
         let Directory { parent, entries } = self.tree.directory(node)?;
-        let dots = [(".".into(), node), ("..".into(), *parent)];
-        let mut rest = dots.iter().chain(entries).enumerate().skip(offset as usize);
-        let _ = rest.try_for_each(|(at, (name, node))| {
-            sink.add(&DirectoryEntry { name, node: *node, kind: kind(*node), next: at as u64 + 1 })
-        });
+        sink.fill(*parent, entries, |(name, node)| (name.as_os_str(), *node, kind(*node)));
         Ok(())
     }
 
-    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Cow<'_, [u8]>, Errno> {
+    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Vec<u8>, Errno> {
         match self.files.is_volume() {
             false => Err(Errno::NO_SYSTEM_CALL),
             true if node != NodeId::ROOT || name != PROGRESS_ATTRIBUTE => Err(Errno::NO_DATA),
-            true => serde_json::to_vec(&self.files.progress()).map(Cow::Owned).map_err(|_| Errno::IO),
+            true => serde_json::to_vec(&self.files.progress()).map_err(|_| Errno::IO),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::error::SnapshotError;
 use crate::meta::{Snapshot, visible};
 
 impl Containers {
-    /// Ok unless the peer refuses a chain that is mounted, or is still asking a registry. One that is dead, hangs or is too old for the question
+    /// Ok unless the peer refuses a chain that is mounted, or is still asking a registry. One that is dead or hangs
     /// keeps no container from starting.
     pub(super) async fn check_access(
         &self,
@@ -21,7 +21,8 @@ impl Containers {
         deadline: Instant,
     ) -> Result<(), SnapshotError> {
         let remotes: Vec<_> = visible(chain).iter().filter_map(|row| row.remote.as_ref()).collect();
-        let Some(top) = remotes.first().filter(|_| *self.peer.link().borrow() != LinkState::Down) else {
+        let Some(top) = remotes.first().filter(|_| *self.parts.peer.link().borrow() != LinkState::Down)
+        else {
             return Ok(());
         };
         let layers: Vec<_> = remotes.iter().map(|remote| remote.layer.clone()).collect();
@@ -30,7 +31,7 @@ impl Containers {
         let mut repositories = vec![repository(&top.layer)];
         // At first without time to ask a registry: silence then is that of the peer.
         let Err(ClientError::Refused { reason: Reason::Deadline, .. }) =
-            self.peer.check_access(&layers, &repositories, &unchecked, Duration::ZERO).await
+            self.parts.peer.check_access(&layers, &repositories, &unchecked, Duration::ZERO).await
         else {
             return Ok(());
         };
@@ -45,9 +46,9 @@ impl Containers {
             }
         }
         let left = deadline.saturating_duration_since(Instant::now());
-        match self.peer.check_access(&layers, &repositories, &unchecked, left).await {
+        match self.parts.peer.check_access(&layers, &repositories, &unchecked, left).await {
             Err(ClientError::Refused { reason: Reason::Unauthorized, message }) => {
-                self.metrics.start_denied();
+                self.parts.metrics.start_denied();
                 repositories.iter().for_each(|repository| self.denied.add(repository));
                 Err(SnapshotError::Denied { image: top.reference.clone(), why: message })
             }

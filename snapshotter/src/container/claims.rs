@@ -32,7 +32,7 @@ impl Containers {
     ) -> Result<Mounted, SnapshotError> {
         let deadline = Instant::now() + within;
         // Its claims and its right were looked at when it was made.
-        let stands = self.store.get(key).is_ok_and(|row| self.place.upper(row.id).exists());
+        let stands = self.parts.store.get(key).is_ok_and(|row| self.parts.place.upper(row.id).exists());
         let chain = if stands { chain.to_vec() } else { self.settle(key, chain.to_vec(), deadline).await? };
         let mounted = self.mount_all(key, chain.clone(), deadline).await?;
         if !stands && !is_unpacking(key) {
@@ -68,7 +68,7 @@ impl Containers {
             let claims = in_doubt(&own, found.next().unwrap_or_default(), is_for_all_images(key));
             if let Some(proven) = self.first_proven(&own, claims, deadline).await? {
                 self.prove(vec![(chain[at].name.clone(), proven)]).await?;
-                chain[at] = self.store.get(&chain[at].name)?;
+                chain[at] = self.parts.store.get(&chain[at].name)?;
             }
         }
         Ok(chain)
@@ -83,7 +83,7 @@ impl Containers {
     ) -> Result<Option<RemoteLayer>, SnapshotError> {
         let layers: Vec<_> = claims.iter().map(|claim| &claim.layer).collect();
         let (chain_id, claimed) = (own.chain_id, own.layer.digest);
-        let proven = match self.layers.first_proven(&layers, deadline).await {
+        let proven = match self.parts.layers.first_proven(&layers, deadline).await {
             Some(first) => claims.swap_remove(first),
             None if own.layer.format.proves_diff_id()
                 || (claims.is_empty() && own.layer.format.has_toc()) =>
@@ -104,7 +104,7 @@ impl Containers {
 
     /// Those of each chain id in the snapshot's namespace; nothing where that cannot be found out.
     pub(super) async fn claimants(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<Claimants> {
-        let (Some(resolver), Some(namespace)) = (&self.resolver, namespace_of(key)) else {
+        let (Some(resolver), Some(namespace)) = (&self.parts.resolver, namespace_of(key)) else {
             return Vec::new();
         };
         resolver.claims(namespace, chain_ids).await.unwrap_or_else(|error| {
@@ -120,7 +120,7 @@ impl Containers {
         let this = Arc::clone(self);
         blocking(move || {
             for (name, remote) in claims {
-                this.store.prove(&name, remote)?;
+                this.parts.store.prove(&name, remote)?;
             }
             Ok(())
         })

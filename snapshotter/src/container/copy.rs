@@ -40,22 +40,22 @@ impl Containers {
             let copy = Arc::clone(self).copy(copy_key.clone(), row.name.clone());
             self.join_unpacking(row, (Reason::NotTaken, WHY.to_owned()), copy, deadline).await?;
         }
-        self.mount_all(key, self.store.chain(&chain[0].name)?, deadline).await
+        self.mount_all(key, self.parts.store.chain(&chain[0].name)?, deadline).await
     }
 
     /// By its `key`, the mount verifies the layer's diff ID first, because the copy stays for all images that have its chain ID.
     fn copy(self: Arc<Self>, key: String, name: String) -> BoxFuture<'static, Result<(), UnpackError>> {
         async move {
-            let chain = self.store.chain(&name).map_err(SnapshotError::from)?;
+            let chain = self.parts.store.chain(&name).map_err(SnapshotError::from)?;
             let mounted = self.mount_proven(&key, &chain, self.waits.start).await?;
-            let row = self.store.get(&name).map_err(SnapshotError::from)?;
+            let row = self.parts.store.get(&name).map_err(SnapshotError::from)?;
             if row.remote.is_some() {
                 self.empty_directory(&row, &Mounted::default()).await?;
-                copy_tree(&mounted.lowers()[0], &self.place.upper(row.id)).await?;
+                copy_tree(&mounted.lowers()[0], &self.parts.place.upper(row.id)).await?;
                 // Only the mount of a lazy layer leaves out the layers below its opaque root.
                 if let (1, [_, below @ ..]) = (mounted.lowers().len(), &chain[..]) {
-                    let below: Vec<_> = below.iter().map(|row| self.place.upper(row.id)).collect();
-                    let top = self.place.upper(row.id);
+                    let below: Vec<_> = below.iter().map(|row| self.parts.place.upper(row.id)).collect();
+                    let top = self.parts.place.upper(row.id);
                     blocking(move || hide_below(&top, &below).map_err(SnapshotError::file(&top))).await?;
                 }
                 self.is_unpacked(&row).await?;

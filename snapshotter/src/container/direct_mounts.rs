@@ -4,11 +4,9 @@
 //! the image's layers mounted directly: as soon as all of the image is here, the
 //! layers are mounted again, and stay so while the image is in use and for a while after.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::OnEnd;
 use d7y_types::Sha256Digest;
 
 use super::Containers;
@@ -26,25 +24,26 @@ const ATTEMPTS: u32 = 3;
 impl Containers {
     /// Waits in the background, while the image has a container, until it is complete.
     pub(super) fn promote_when_complete(self: &Arc<Self>, parent: &str) {
-        let Ok(chain) = self.store.parents(parent) else { return };
+        let Ok(chain) = self.parts.store.parents(parent) else { return };
         let Some(remote) = as_mounted(&chain).into_iter().flatten().next() else { return };
         let (top, part) = (remote.chain_id, (remote.layer.task(), remote.chain_id));
-        if self.waits.idle_mounts.is_zero() || !self.promotions.lock().insert(top) {
+        if self.parts.config.idle_mounts.get().is_zero() || !self.promotions.lock().insert(top) {
             return;
         }
-        let (this, stopping) = (Arc::clone(self), self.tasks.shutdown().stopping());
-        self.tasks.spawn("direct mounts", OnEnd::Expected, async move {
-            stopping.run_until_cancelled(this.promote(part, &chain)).await;
+        let this = Arc::clone(self);
+        self.parts.tasks.background("direct mounts", async move {
+            this.promote(part, &chain).await;
             this.promotions.lock().remove(&top);
-            Ok::<_, Infallible>(())
         });
     }
 
     async fn promote(self: &Arc<Self>, top: (Sha256Digest, Sha256Digest), chain: &[Arc<Snapshot>]) {
-        let (layers, began, mut attempts) = (self.snapshots.chain_layers(chain), Instant::now(), 0);
-        while attempts < ATTEMPTS && self.snapshots.needs().of_container(top.0, Some(top.1)) {
+        let (layers, began, mut attempts) = (self.parts.snapshots.chain_layers(chain), Instant::now(), 0);
+        while attempts < ATTEMPTS && self.parts.snapshots.needs().of_container(top.0, Some(top.1)) {
             tokio::time::sleep((began.elapsed() / 20).clamp(LOOK_AGAIN, LOOK_AT_LEAST)).await;
-            if !self.layers.is_complete(&layers) || self.prefetcher.backing(chain).await != Backing::Direct {
+            if !self.parts.layers.is_complete(&layers)
+                || self.prefetcher.backing(chain).await != Backing::Direct
+            {
                 continue;
             }
             attempts += 1;

@@ -30,9 +30,10 @@ impl Containers {
             Ok(None) | Err(_) => return Ok(stack.mounts()),
         };
         let this = Arc::clone(self);
-        let mounts = blocking(move || Ok(this.guests.mounts(container, &row, stack, is_served)?)).await?;
-        if let Some(rootfs) = self.guests.rootfs(chain[0].id) {
-            self.starts.attached(&chain[0].name, rootfs);
+        let mounts =
+            blocking(move || Ok(this.parts.guests.mounts(container, &row, stack, is_served)?)).await?;
+        if let Some(rootfs) = self.parts.guests.rootfs(chain[0].id) {
+            self.parts.starts.attached(&chain[0].name, rootfs);
         }
         Ok(mounts)
     }

@@ -17,6 +17,7 @@ use super::Containers;
 use crate::containerd::differ::Differ;
 use crate::error::{ModelError, SnapshotError, blocking};
 use crate::meta::{Kind, NewSnapshot};
+use crate::place::unless_missing;
 use crate::resolve::namespace_of;
 
 /// The annotations that name a blob's file: ModelPack's, its forerunner's, and that of the OCI image specification.
@@ -43,8 +44,10 @@ impl Containers {
     ) -> Result<Vec<Mount>, SnapshotError> {
         let key = new.name.clone();
         let mounts = self.create(Kind::Active, new).await?;
-        let (Some(differ), Some(namespace)) = (&self.differ, namespace_of(&key)) else { return Ok(mounts) };
-        let volume = self.place.upper(self.store.get(&key)?.id);
+        let (Some(differ), Some(namespace)) = (&self.parts.differ, namespace_of(&key)) else {
+            return Ok(mounts);
+        };
+        let volume = self.parts.place.upper(self.parts.store.get(&key)?.id);
         if let Err(error) = fill(differ, namespace, manifest, volume).await {
             self.remove(key).await?;
             return Err(error);
@@ -87,10 +90,7 @@ fn named_blobs(manifest: &Path) -> io::Result<Vec<ModelBlob>> {
 /// Links a blob into the volume. It is copied if it is on another file system or needs another mode.
 fn add_file(blob: &Path, volume: &Path, file: &ModelBlob) -> io::Result<()> {
     let path = make_parents(volume, Path::new(&file.name))?;
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    fs::remove_file(&path).or_else(unless_missing)?;
     let mode = if file.is_executable { 0o555 } else { 0o444 };
     if fs::metadata(blob)?.permissions().mode() & 0o7777 == mode && fs::hard_link(blob, &path).is_ok() {
         return Ok(());

@@ -17,12 +17,13 @@ use crate::meta::{Kind, NewSnapshot, Snapshot};
 
 impl Containers {
     pub async fn create_init_layer(self: &Arc<Self>, new: NewSnapshot) -> Result<Vec<Mount>, SnapshotError> {
-        let (chain, within) = (self.store.parents(&new.parent)?, self.waits.prepare.min(self.waits.start));
+        let (chain, within) =
+            (self.parts.store.parents(&new.parent)?, self.waits.prepare.min(self.waits.start));
         let mounted = match self.mount_proven(&new.name, &chain, within).await {
             Err(error) if error.is_of_time() => self.mount_chain(&[], Backing::Direct, within).await?,
             mounting => mounting?,
         };
-        self.snapshots.create_on(mounted, Kind::Active, new).await
+        self.parts.snapshots.create_on(mounted, Kind::Active, new).await
     }
 }
 

@@ -21,47 +21,28 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::Tasks;
-use d7y_peer_client::LocalClient;
 use d7y_types::Sha256Digest;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 
 use self::denied::Denied;
-use crate::containerd::differ::Differ;
 use crate::error::UnpackError;
 use crate::images::Images;
-use crate::layers::Layers;
-use crate::layers::starts::Starts;
-use crate::meta::{SnapshotId, Store};
-use crate::metrics::Metrics;
+use crate::meta::SnapshotId;
 use crate::parts::Parts;
-use crate::place::Place;
 use crate::prefetch::Prefetcher;
 use crate::report::Reporter;
-use crate::resolve::Resolver;
-use crate::snapshots::Snapshots;
-use crate::vm::{Guests, Runtimes};
+use crate::vm::Runtimes;
 
 /// Whoever needs the layer waits for the same one.
 type Unpacking = Shared<BoxFuture<'static, Result<(), Arc<UnpackError>>>>;
 
 pub struct Containers {
-    store: Arc<Store>,
-    place: Place,
-    snapshots: Arc<Snapshots>,
-    layers: Arc<Layers>,
-    guests: Arc<Guests>,
+    parts: Arc<Parts>,
     runtimes: Option<Runtimes>,
-    resolver: Option<Arc<Resolver>>,
-    differ: Option<Arc<Differ>>,
-    peer: LocalClient,
     images: Arc<Images>,
     prefetcher: Arc<Prefetcher>,
     reporter: Arc<Reporter>,
-    starts: Arc<Starts>,
-    metrics: Metrics,
-    tasks: Tasks,
     waits: Waits,
     denied: Arc<Denied>,
     unpackings: Mutex<HashMap<SnapshotId, Unpacking>>,
@@ -72,33 +53,18 @@ pub struct Containers {
 struct Waits {
     prepare: Duration,
     start: Duration,
-    idle_mounts: Duration,
 }
 
 impl Containers {
-    pub fn new(parts: &Parts<'_>, images: Arc<Images>, reporter: Arc<Reporter>) -> Self {
-        let (config, own) = (parts.config, parts.clone());
+    pub fn new(parts: &Arc<Parts>, images: Arc<Images>, reporter: Arc<Reporter>) -> Self {
+        let config = &parts.config;
         Self {
-            store: own.store,
-            place: own.place,
-            snapshots: own.snapshots,
-            layers: own.layers,
-            guests: own.guests,
+            parts: Arc::clone(parts),
             runtimes: config.containerd.socket.clone().map(|socket| Runtimes::new(socket, config.vm.clone())),
-            resolver: own.resolver,
-            differ: own.differ,
-            peer: own.peer,
             images,
             prefetcher: Arc::new(Prefetcher::new(parts)),
             reporter,
-            starts: own.starts,
-            metrics: own.metrics,
-            tasks: own.tasks,
-            waits: Waits {
-                prepare: config.prepare_wait.get(),
-                start: config.start_deadline.get(),
-                idle_mounts: config.idle_mounts.get(),
-            },
+            waits: Waits { prepare: config.prepare_wait.get(), start: config.start_deadline.get() },
             denied: Arc::default(),
             unpackings: Mutex::default(),
             promotions: Mutex::default(),

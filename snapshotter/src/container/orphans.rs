@@ -5,13 +5,12 @@
 //! their records, because the host's mount table does not show them.
 
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use containerd_client::services::v1::KillRequest;
 use containerd_client::services::v1::tasks_client::TasksClient;
-use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_chassis::Tasks;
 use d7y_fuse::mounts::{self, MountPoint};
 use tonic::Code;
 
@@ -83,11 +82,7 @@ pub fn kill_guests(
 
 fn spawn_kills(tasks: &Tasks, socket: Option<PathBuf>, lost: Vec<Lost>) {
     let Some(socket) = socket.filter(|_| !lost.is_empty()) else { return };
-    let stopping = tasks.shutdown().stopping();
-    tasks.spawn("lost containers", OnEnd::Expected, async move {
-        stopping.run_until_cancelled(kill_all(socket, lost)).await;
-        Ok::<_, Infallible>(())
-    });
+    tasks.background("lost containers", kill_all(socket, lost));
 }
 
 /// Unmounts the overlays of guests, and deletes and returns their records. An overlay on complete layers stays, with its record: its

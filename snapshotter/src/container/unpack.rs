@@ -7,13 +7,10 @@
 //!
 //! This goes on when the start has waited for long enough; the next start joins it.
 
-use std::convert::Infallible;
 use std::fs;
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::OnEnd;
 use d7y_peer_client::ClientError;
 use d7y_proto::local::Reason;
 use d7y_proto::snapshots::Mount;
@@ -29,6 +26,7 @@ use crate::images::blobs;
 use crate::keys::is_buildkit_view;
 use crate::layers::{Backing, DeviceError, LayerError, Mounted};
 use crate::meta::{Chained, RemoteLayer, Snapshot, SnapshotId};
+use crate::place::unless_missing;
 use crate::report::left::LeftView;
 use crate::resolve::namespace_of;
 use crate::status::chain as chain_of;
@@ -91,7 +89,7 @@ impl Containers {
                 mounted => return mounted,
             }
             for row in &mut chain {
-                *row = self.store.get(&row.name)?;
+                *row = self.parts.store.get(&row.name)?;
             }
         }
     }
@@ -143,7 +141,8 @@ impl Containers {
         };
         // Also for a wrong diff ID: that may be only the seed's verdict, and unpacking checks it.
         let lowest = chain.iter().rposition(is_it);
-        let (Some(lowest), Some(differ), true) = (lowest, &self.differ, namespace_of(key).is_some()) else {
+        let (Some(lowest), Some(differ), true) = (lowest, &self.parts.differ, namespace_of(key).is_some())
+        else {
             return Err(self.stranded(refused));
         };
         let (this, key, below, differ) =
@@ -167,7 +166,7 @@ impl Containers {
         match tokio::time::timeout_at(deadline.into(), unpacking).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(source)) => {
-                self.metrics.start_stranded();
+                self.parts.metrics.start_stranded();
                 self.images.remove_if_lost(layer, false).await;
                 Err(SnapshotError::NotUnpacked { layer, source })
             }
@@ -176,7 +175,7 @@ impl Containers {
     }
 
     fn stranded(&self, refused: LayerError) -> SnapshotError {
-        self.metrics.start_stranded();
+        self.parts.metrics.start_stranded();
         SnapshotError::Stranded(refused)
     }
 
@@ -191,18 +190,14 @@ impl Containers {
         let work = async move {
             let unpacked = work.await;
             if unpacked.is_ok() {
-                this.metrics.layer_unpacked();
+                this.parts.metrics.layer_unpacked();
                 this.reporter.left().add(remote.chain_id, left_view(&remote, format!("{reason:?}"), why));
             }
             this.unpackings.lock().remove(&id);
             unpacked.map_err(Arc::new)
         };
         let unpacking = work.boxed().shared();
-        let (going_on, stopping) = (unpacking.clone(), self.tasks.shutdown().stopping());
-        self.tasks.spawn("unpack a layer", OnEnd::Expected, async move {
-            stopping.run_until_cancelled(going_on).await;
-            Ok::<_, Infallible>(())
-        });
+        self.parts.tasks.background("unpack a layer", unpacking.clone().map(drop));
         unpacking
     }
 
@@ -215,7 +210,7 @@ impl Containers {
         why: String,
     ) -> BoxFuture<'static, Result<(), UnpackError>> {
         async move {
-            let row = self.store.get(&chain[0].name).map_err(SnapshotError::from)?;
+            let row = self.parts.store.get(&chain[0].name).map_err(SnapshotError::from)?;
             // Another start has unpacked it meanwhile.
             let Some(remote) = &row.remote else { return Ok(()) };
             let (layer, image) = (remote.layer.digest, &remote.reference);
@@ -241,7 +236,7 @@ impl Containers {
     ) -> Result<(), UnpackError> {
         let has_record = differ.has(lease, layer.digest).await?;
         if !has_record || differ.links().has(layer.digest).await {
-            let blob = self.peer.read_blob(layer, self.waits.start.max(blobs::ANSWER)).await?;
+            let blob = self.parts.peer.read_blob(layer, self.waits.start.max(blobs::ANSWER)).await?;
             differ.store(lease, layer, blob, None).await?;
         }
         let below = self
@@ -261,27 +256,19 @@ impl Containers {
         row: &Arc<Snapshot>,
         below: &Mounted,
     ) -> Result<Vec<Mount>, SnapshotError> {
-        let (this, row, lowers) = (Arc::clone(self), Arc::clone(row), below.lowers().to_vec());
-        let is_lazy = below.is_lazy();
-        blocking(move || {
-            let directory = this.place.snapshot(row.id);
-            match fs::remove_dir_all(&directory) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(SnapshotError::file(&directory)(error));
-                }
-                _ => {}
-            }
-            this.snapshots.make_directories(&row, lowers.first().map(|lower| lower.as_path()))?;
-            Ok(this.snapshots.stack(&row, lowers, is_lazy)?.mounts())
-        })
-        .await
+        let directory = self.parts.place.snapshot(row.id);
+        let remove = move || {
+            fs::remove_dir_all(&directory).or_else(unless_missing).map_err(SnapshotError::file(&directory))
+        };
+        blocking(remove).await?;
+        Ok(self.parts.snapshots.stack_on(Arc::clone(row), below).await?.mounts())
     }
 
     pub(super) async fn is_unpacked(self: &Arc<Self>, row: &Arc<Snapshot>) -> Result<(), SnapshotError> {
         let (this, row) = (Arc::clone(self), Arc::clone(row));
         blocking(move || {
-            let usage = this.snapshots.measure(row.id)?;
-            this.store.unpacked(&row.name, usage)?;
+            let usage = this.parts.snapshots.measure(row.id)?;
+            this.parts.store.unpacked(&row.name, usage)?;
             Ok(())
         })
         .await

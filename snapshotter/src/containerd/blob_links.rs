@@ -7,28 +7,25 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use containerd_client::services::v1::content_client::ContentClient;
-use containerd_client::services::v1::namespaces_client::NamespacesClient;
-use containerd_client::services::v1::{
-    AbortRequest, DeleteContentRequest, ListNamespacesRequest, WriteAction, WriteContentRequest,
-};
+use containerd_client::services::v1::{AbortRequest, DeleteContentRequest, WriteAction, WriteContentRequest};
 use d7y_types::{LayerRef, Sha256Digest, registry_host};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use super::content_disk::ContentDisk;
 use crate::error::UnpackError;
 use crate::layers::blob_files::BlobFiles;
-use crate::place::BLOBS;
+use crate::layers::path_of_descriptor;
+use crate::place::{BLOBS, unless_missing};
 use crate::resolve::blob_directory::{BLOB_DIRECTORY, BlobDirectory, is_link};
-use crate::resolve::{SOURCE_LABEL, in_namespace};
+use crate::resolve::{SOURCE_LABEL, namespaces, request_in};
 
 /// Of a blob in one message: gRPC's usual limit is 4 MiB.
 pub(super) const PART_BYTES: u64 = 1 << 20;
@@ -92,12 +89,10 @@ impl BlobLinks {
 
     /// The links go last, so that a run that was interrupted finds them again.
     pub(crate) async fn remove(&self, blobs: &[Sha256Digest]) -> Result<(), Status> {
-        let listed =
-            NamespacesClient::new(self.channel.clone()).list(ListNamespacesRequest::default()).await?;
-        let (namespaces, directory) = (listed.into_inner().namespaces, self.store.path().await?);
+        let (all, directory) = (namespaces(&self.channel).await?, self.store.path().await?);
         for blob in blobs {
-            for namespace in &namespaces {
-                let delete = request(&namespace.name, DeleteContentRequest { digest: blob.to_string() })?;
+            for namespace in &all {
+                let delete = request_in(namespace, DeleteContentRequest { digest: blob.to_string() })?;
                 match ContentClient::new(self.channel.clone()).delete(delete).await {
                     Err(status) if status.code() != Code::NotFound => return Err(status),
                     _ => {}
@@ -145,12 +140,12 @@ impl BlobLinks {
             labels: HashMap::from([source]),
         };
         let mut content = ContentClient::new(self.channel.clone());
-        let commit = request(namespace, tokio_stream::once(commit))?;
+        let commit = request_in(namespace, tokio_stream::once(commit))?;
         let committed = async { content.write(commit).await?.into_inner().message().await };
         match committed.await {
             Err(status) if status.code() != Code::AlreadyExists => {
                 // It also expires by itself.
-                let _ = content.abort(request(namespace, AbortRequest { r#ref: id })?).await;
+                let _ = content.abort(request_in(namespace, AbortRequest { r#ref: id })?).await;
                 Err(status)
             }
             _ => Ok(()),
@@ -203,13 +198,7 @@ fn put_in_place(file: &File, root: &Path, digest: Sha256Digest) -> io::Result<()
         return Ok(());
     }
     let named = root.join(format!("d7y-{:x}", RandomState::new().hash_one(digest)));
-    rustix::fs::linkat(
-        CWD,
-        format!("/proc/self/fd/{}", file.as_raw_fd()),
-        CWD,
-        &named,
-        AtFlags::SYMLINK_FOLLOW,
-    )?;
+    rustix::fs::linkat(CWD, path_of_descriptor(file), CWD, &named, AtFlags::SYMLINK_FOLLOW)?;
     fs::rename(&named, path).inspect_err(|_| drop(fs::remove_file(&named)))
 }
 
@@ -219,14 +208,7 @@ fn links_in(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 fn remove_link(path: &Path) -> io::Result<()> {
-    match is_link(path).then(|| fs::remove_file(path)) {
-        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-fn request<T>(namespace: &str, message: T) -> Result<Request<T>, Status> {
-    in_namespace(namespace, message).map_err(|error| Status::invalid_argument(error.to_string()))
+    if is_link(path) { fs::remove_file(path).or_else(unless_missing) } else { Ok(()) }
 }
 
 async fn on_disk<T: Send + 'static>(

@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime};
 use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::diff_client::DiffClient;
 use containerd_client::services::v1::leases_client::LeasesClient;
-use containerd_client::services::v1::namespaces_client::NamespacesClient;
 use containerd_client::services::v1::{
-    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, ListNamespacesRequest, ListRequest, WriteAction,
+    ApplyRequest, CreateRequest, DeleteRequest, Info, InfoRequest, ListRequest, UpdateRequest, WriteAction,
     WriteContentRequest,
 };
 use containerd_client::types::{self, Descriptor};
 use d7y_proto::snapshots::Mount;
 use d7y_types::{LayerRef, Sha256Digest};
+use prost_types::FieldMask;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -26,7 +26,7 @@ use tonic::{Code, Request, Status};
 use crate::containerd::blob_links::{BlobLinks, PART_BYTES};
 use crate::containerd::content_disk::ContentDisk;
 use crate::error::UnpackError;
-use crate::resolve::{containerd, in_namespace};
+use crate::resolve::{containerd, namespaces, request_in};
 
 /// Of a layer whose compression containerd finds out from its first bytes.
 const ANY_TAR: &str = "application/vnd.docker.image.rootfs.diff.tar";
@@ -42,9 +42,9 @@ pub struct Lease<'a> {
 
 impl Lease<'_> {
     pub fn request<T>(&self, message: T) -> Result<Request<T>, Status> {
-        let refused = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
-        let mut request = in_namespace(self.namespace, message).map_err(|error| refused(&error))?;
-        let id: MetadataValue<Ascii> = self.id.parse().map_err(|error| refused(&error))?;
+        let mut request = request_in(self.namespace, message)?;
+        let id =
+            self.id.parse::<MetadataValue<Ascii>>().map_err(|it| Status::invalid_argument(it.to_string()))?;
         request.metadata_mut().insert(LEASE_HEADER, id);
         Ok(request)
     }
@@ -57,6 +57,10 @@ impl Differ {
     pub fn new(socket: PathBuf) -> Self {
         let channel = containerd(socket);
         Self(channel.clone(), BlobLinks::new(channel))
+    }
+
+    pub fn channel(&self) -> Channel {
+        self.0.clone()
     }
 
     pub fn links(&self) -> &BlobLinks {
@@ -80,8 +84,7 @@ impl Differ {
 
     /// Deletes the leases of a namespace for whose ids `is_stale` is true.
     pub async fn end_all(&self, namespace: &str, is_stale: impl Fn(&str) -> bool) -> Result<(), Status> {
-        let list = in_namespace(namespace, ListRequest::default());
-        let list = list.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let list = request_in(namespace, ListRequest::default())?;
         let leases = LeasesClient::new(self.0.clone()).list(list).await?.into_inner().leases;
         for lease in leases {
             if is_stale(&lease.id) {
@@ -92,8 +95,7 @@ impl Differ {
     }
 
     pub async fn namespaces(&self) -> Result<Vec<String>, Status> {
-        let listed = NamespacesClient::new(self.0.clone()).list(ListNamespacesRequest::default()).await?;
-        Ok(listed.into_inner().namespaces.into_iter().map(|it| it.name).collect())
+        namespaces(&self.0).await
     }
 
     /// True also for a blob that is only a link.
@@ -104,6 +106,20 @@ impl Differ {
             Err(status) if status.code() == Code::NotFound => Ok(false),
             Err(status) => Err(status),
         }
+    }
+
+    /// Sets these labels of a blob, and keeps its others.
+    pub async fn label(
+        &self,
+        lease: &Lease<'_>,
+        blob: Sha256Digest,
+        labels: HashMap<String, String>,
+    ) -> Result<(), Status> {
+        let update_mask =
+            Some(FieldMask { paths: labels.keys().map(|key| format!("labels.{key}")).collect() });
+        let info = Some(Info { digest: blob.to_string(), labels, ..Info::default() });
+        let update = lease.request(UpdateRequest { info, update_mask })?;
+        ContentClient::new(self.0.clone()).update(update).await.map(drop)
     }
 
     /// Takes a layer's blob into the content store, which checks size and digest. It stops early if `disk` runs short of space.
@@ -157,8 +173,7 @@ impl Differ {
             annotations: HashMap::new(),
         };
         let mounts = mounts.into_iter().map(mount).collect();
-        let apply = in_namespace(namespace, ApplyRequest { diff: Some(diff), mounts, ..Default::default() });
-        let apply = apply.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let apply = request_in(namespace, ApplyRequest { diff: Some(diff), mounts, ..Default::default() })?;
         let applied = DiffClient::new(self.0.clone()).apply(apply).await?.into_inner().applied;
         let diff_id = applied.and_then(|tar| tar.digest.parse().ok());
         diff_id.ok_or_else(|| Status::internal("containerd did not return the layer's diff id"))

@@ -74,15 +74,9 @@ pub enum SnapshotError {
 #[derive(Debug, thiserror::Error)]
 pub enum ModelError {
     #[error("a request to containerd failed")]
-    Containerd(#[source] Box<Status>),
+    Containerd(#[from] Status),
     #[error("failed to add the file {name:?}")]
     File { name: String, source: io::Error },
-}
-
-impl From<Status> for ModelError {
-    fn from(status: Status) -> Self {
-        Self::Containerd(Box::new(status))
-    }
 }
 
 /// Why a layer that d7y does not take could not be unpacked either.
@@ -101,23 +95,11 @@ pub enum UnpackError {
     #[error("the downloaded blob does not match its digest")]
     Corrupt,
     #[error("containerd failed to unpack the layer")]
-    Containerd(#[source] Box<Status>),
+    Containerd(#[from] Status),
     #[error("the layer's tar has the diff id {0}, which differs from the one in the image's config")]
     Misnamed(Sha256Digest),
     #[error(transparent)]
-    Snapshot(#[from] Box<SnapshotError>),
-}
-
-impl From<Status> for UnpackError {
-    fn from(status: Status) -> Self {
-        Self::Containerd(Box::new(status))
-    }
-}
-
-impl From<SnapshotError> for UnpackError {
-    fn from(error: SnapshotError) -> Self {
-        Self::Snapshot(Box::new(error))
-    }
+    Snapshot(#[from] SnapshotError),
 }
 
 impl SnapshotError {

@@ -11,7 +11,7 @@ use crate::layers::DiskError;
 #[derive(Debug, thiserror::Error)]
 pub enum VmError {
     #[error("failed to ask containerd for the container's runtime; check containerd.socket")]
-    Containerd(#[source] Box<Status>),
+    Containerd(#[from] Status),
     #[error(
         "a container in a virtual machine cannot have a user namespace on a lazy image; remove hostUsers: false"
     )]
@@ -44,11 +44,5 @@ impl VmError {
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
-    }
-}
-
-impl From<Status> for VmError {
-    fn from(status: Status) -> Self {
-        Self::Containerd(Box::new(status))
     }
 }

@@ -3,11 +3,10 @@
 //!
 //! The peer gives a blob, containerd checks its digest, and the image's manifest keeps it from containerd's collector. Nothing is noted
 //! on disk: a fetch that was cut off is made again. [`Blobs`] fetches one image's blobs, `BlobKeeper` does so for every image, and `LinkedBlobs`
-//! for a blob that is read through its link. `LocalBlobs` passes blobs in the other direction.
+//! for a blob that is read through its link.
 
 mod keeper;
 mod linked;
-mod local;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -17,30 +16,26 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::images_client::ImagesClient;
-use containerd_client::services::v1::{Image as Named, Info, ListImagesRequest, UpdateRequest};
+use containerd_client::services::v1::{Image as Named, ListImagesRequest};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::Reason;
 use d7y_types::{LayerRef, Sha256Digest, registry_host};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
-use prost_types::FieldMask;
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use crate::containerd::content_disk::ContentDisk;
 use crate::containerd::differ::{Differ, Lease};
 use crate::error::UnpackError;
 use crate::meta::Store;
 use crate::resolve::{
-    ContainerdContent, ContentError, Image, Resolver, SOURCE_LABEL, Unresolved, containerd, in_namespace,
+    ContainerdContent, ContentError, Image, Resolver, SOURCE_LABEL, Unresolved, in_namespace,
 };
 pub(crate) use keeper::{AwaitedBlobs, BlobKeeper};
 pub(crate) use linked::LinkedBlobs;
-pub(crate) use local::LocalBlobs;
 
 /// Layers of one image at once, as containerd's own pull has it.
 const AT_ONCE: usize = 3;
@@ -60,7 +55,7 @@ pub enum BlobsError {
     )]
     NoImage { namespace: String, name: String },
     #[error("failed to list containerd's images; check containerd.socket")]
-    Containerd(#[source] Box<Status>),
+    Containerd(#[from] Status),
     #[error(transparent)]
     Content(#[from] ContentError),
     #[error(transparent)]
@@ -84,7 +79,6 @@ struct Wanted<'a> {
 }
 
 pub struct Blobs {
-    channel: Channel,
     differ: Differ,
     resolver: Resolver,
     peer: LocalClient,
@@ -95,8 +89,7 @@ impl Blobs {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: &Path, peer: LocalClient) -> Self {
         let resolver = Resolver::new(Arc::new(ContainerdContent::new(socket.into())));
-        let (channel, differ) = (containerd(socket.into()), Differ::new(socket.into()));
-        Self { channel, differ, resolver, peer, keep_free_bytes: KEEP_FREE_BYTES }
+        Self { differ: Differ::new(socket.into()), resolver, peer, keep_free_bytes: KEEP_FREE_BYTES }
     }
 
     /// Fetches the layers that containerd lacks of an image, and says which those were. `names` are its spellings, the likeliest first.
@@ -119,8 +112,7 @@ impl Blobs {
 
     async fn images(&self, namespace: &str) -> Result<Vec<Named>, BlobsError> {
         let list = in_namespace(namespace, ListImagesRequest::default())?;
-        let listed = ImagesClient::new(self.channel.clone()).list(list).await;
-        Ok(listed.map_err(|status| BlobsError::Containerd(Box::new(status)))?.into_inner().images)
+        Ok(ImagesClient::new(self.differ.channel()).list(list).await?.into_inner().images)
     }
 
     /// The unpacked platforms of an image that lack blobs, with those layers only.
@@ -194,7 +186,8 @@ impl Blobs {
         layer: &LayerRef,
     ) -> Result<(), UnpackError> {
         // A pull with `discard_unpacked_layers` has left it out.
-        self.label(lease, manifest, format!("{LAYER_LABEL}{number}"), layer.digest.to_string()).await?;
+        let keeps = (format!("{LAYER_LABEL}{number}"), layer.digest.to_string());
+        self.differ.label(lease, manifest, HashMap::from([keeps])).await?;
         if self.differ.has(lease, layer.digest).await? && !self.differ.links().has(layer.digest).await {
             return Ok(());
         }
@@ -202,7 +195,10 @@ impl Blobs {
         self.differ.store(lease, layer, blob, disk.as_ref()).await?;
         // A push to the same registry links the blob by it.
         let source = format!("{SOURCE_LABEL}{}", registry_host(&layer.registry));
-        Ok(self.label(lease, layer.digest, source, layer.repository.clone()).await?)
+        Ok(self
+            .differ
+            .label(lease, layer.digest, HashMap::from([(source, layer.repository.clone())]))
+            .await?)
     }
 
     /// Begins a blob's download, if it fits on containerd's disk.
@@ -227,20 +223,6 @@ impl Blobs {
                 opened => return opened.map(drop),
             }
         }
-    }
-
-    async fn label(
-        &self,
-        lease: &Lease<'_>,
-        blob: Sha256Digest,
-        key: String,
-        value: String,
-    ) -> Result<(), Status> {
-        let update_mask = Some(FieldMask { paths: vec![format!("labels.{key}")] });
-        let info =
-            Info { digest: blob.to_string(), labels: HashMap::from([(key, value)]), ..Info::default() };
-        let update = lease.request(UpdateRequest { info: Some(info), update_mask })?;
-        ContentClient::new(self.channel.clone()).update(update).await.map(drop)
     }
 }
 

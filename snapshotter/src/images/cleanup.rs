@@ -14,7 +14,7 @@ use crate::meta::{Filters, Kind};
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
 /// The longest wait for the peer's next report, in milliseconds.
 const WATCH_MS: u32 = 60_000;
-/// The least time between two reports. A stalled layer is reported as long as it stays so, and an older peer never waits.
+/// The least time between two reports. A stalled layer is reported as long as it stays so.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 /// How long containerd's collector waits for the space of the layers that no image has any more.
 const FREED_WITHIN: Duration = Duration::from_secs(10);
@@ -26,8 +26,8 @@ impl Images {
         let this = Arc::clone(self);
         let cleaned = blocking(move || {
             let _alone = this.cleaning.lock();
-            this.sweep(this.idle_mounts);
-            this.snapshots.delete_garbage()
+            this.sweep(this.parts.config.idle_mounts.get());
+            this.parts.snapshots.delete_garbage()
         })
         .await;
         self.free_removed().await;
@@ -36,10 +36,10 @@ impl Images {
 
     async fn free_removed(&self) {
         let (deadline, is_there) =
-            (Instant::now() + FREED_WITHIN, *self.peer.link().borrow() != LinkState::Down);
-        if is_there && !self.image_layers.are(&self.store.tasks()) {
+            (Instant::now() + FREED_WITHIN, *self.parts.peer.link().borrow() != LinkState::Down);
+        if is_there && !self.image_layers.are(&self.parts.store.tasks()) {
             // The peer keeps what it takes for mounted.
-            self.layers.pins().agreed(deadline).await;
+            self.parts.layers.pins().agreed(deadline).await;
         }
         self.look_at_images();
         if is_there {
@@ -49,14 +49,14 @@ impl Images {
 
     /// Tells the peer which layers images have now.
     pub fn look_at_images(&self) {
-        self.image_layers.replace_with(|| self.store.tasks());
+        self.image_layers.replace_with(|| self.parts.store.tasks());
     }
 
     /// Unmounts the layers that have been idle long enough. containerd asks for a clean-up only after a removal. Never ends.
     pub async fn sweep_idle(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            self.unmount_unused(self.idle_mounts).await;
+            self.unmount_unused(self.parts.config.idle_mounts.get()).await;
         }
     }
 
@@ -66,7 +66,7 @@ impl Images {
         loop {
             let wanted = GetStatus { wait_ms: WATCH_MS, lacked_room };
             let pause = tokio::time::sleep(REPORT_PAUSE);
-            let (status, ()) = tokio::join!(self.peer.status_of(wanted, REPORT_PAUSE), pause);
+            let (status, ()) = tokio::join!(self.parts.peer.status_of(wanted, REPORT_PAUSE), pause);
             let Ok(status) = status else { continue };
             if !status.stalled_layers.is_empty() {
                 let stalled = status.stalled_layers.iter().filter_map(|raw| digest_from_wire(raw).ok());
@@ -83,7 +83,7 @@ impl Images {
         let swept = blocking(move || {
             let _alone = this.cleaning.lock();
             this.sweep(idle);
-            this.layers.end_double_caching();
+            this.parts.layers.end_double_caching();
             Ok(())
         });
         if let Err(error) = swept.await {
@@ -93,11 +93,11 @@ impl Images {
     }
 
     fn sweep(&self, idle: Duration) {
-        self.guests.sweep(|| {
-            let rows = self.store.list(&Filters::default());
+        self.parts.guests.sweep(|| {
+            let rows = self.parts.store.list(&Filters::default());
             rows.iter().filter(|row| row.kind == Kind::Active).map(|row| row.id).collect()
         });
-        self.disks.sweep(|| self.snapshots.needs(), idle);
-        self.layers.sweep(|| self.snapshots.needs(), idle);
+        self.parts.disks.sweep(|| self.parts.snapshots.needs(), idle);
+        self.parts.layers.sweep(|| self.parts.snapshots.needs(), idle);
     }
 }

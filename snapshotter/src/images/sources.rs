@@ -17,8 +17,11 @@ use d7y_types::{LayerRef, Sha256Digest, registry_host};
 
 use super::{Images, blobs::open_blob};
 use crate::meta::{Filters, RemoteLayer};
-use crate::resolve::{Image, Source, containerd, in_namespace};
+use crate::resolve::{Image, Source, in_namespace};
+use crate::status::chain;
 
+/// The time that containerd may take to name its content store. A start that has failed waits for this.
+const ASK_DEADLINE: Duration = Duration::from_secs(2);
 /// The time that the peer may take to read one blob.
 const READ_DEADLINE: Duration = Duration::from_secs(3600);
 /// The pause before a blob that did not complete its layer is offered again. Each offer may read all of it.
@@ -29,7 +32,7 @@ const ELSEWHERE_DEADLINE: Duration = Duration::from_secs(5);
 impl Images {
     /// Offers the blobs of stalled layers, or else their other repositories. Never ends.
     pub async fn offer_stalled(&self) {
-        let (store, mut searched) = (&self.store, HashMap::<_, Instant>::new());
+        let (store, mut searched) = (&self.parts.store, HashMap::<_, Instant>::new());
         let (mut stalled, mut offered) = (self.stalled.subscribe(), HashMap::<_, Instant>::new());
         while stalled.changed().await.is_ok() {
             let tasks = stalled.borrow_and_update().clone();
@@ -50,12 +53,25 @@ impl Images {
     }
 
     /// A loaded archive may have brought the blob of a layer that the peer cannot get. Returns `None` if it has not.
+    ///
+    /// containerd unpacks nothing then, because it has the snapshots already. As containerd does by default, this uses a blob of any namespace.
     pub async fn offer_local_blob(
         &self,
         layer: &LayerRef,
         deadline: Duration,
     ) -> Option<Result<(), ClientError>> {
-        self.local_blobs.as_ref()?.offer(layer, deadline).await
+        let differ = self.parts.differ.as_ref().filter(|_| !layer.format.is_seekable())?;
+        let blob = tokio::time::timeout(ASK_DEADLINE, open_blob(differ, layer.digest)).await.ok()?.ok()?;
+        let offered = self.parts.peer.offer_blob(layer, blob, deadline).await;
+        match &offered {
+            Ok(()) => {
+                tracing::info!(layer = %layer.digest, "read a layer's missing data from containerd's content store")
+            }
+            Err(error) => {
+                tracing::info!(layer = %layer.digest, "a layer was not completed from containerd's content store: {}", chain(error))
+            }
+        }
+        Some(offered)
     }
 
     /// Has the peer open a layer from the repositories of the other images that have it. Returns `None` if none of them gives it.
@@ -64,8 +80,8 @@ impl Images {
         task: Sha256Digest,
         deadline: Instant,
     ) -> Option<Result<(), ClientError>> {
-        let (resolver, differ) = (self.resolver.as_ref()?, self.differ.as_ref()?);
-        let remotes = self.store.of_task(task);
+        let (resolver, differ) = (self.parts.resolver.as_ref()?, self.parts.differ.as_ref()?);
+        let remotes = self.parts.store.of_task(task);
         let own = &remotes.first()?.layer;
         let chain_ids: Vec<_> = remotes.iter().map(|remote| remote.chain_id).collect();
         let search = async {
@@ -87,7 +103,8 @@ impl Images {
             }
         }
         for other in others {
-            match self.peer.open_layer(&other, deadline.saturating_duration_since(Instant::now())).await {
+            match self.parts.peer.open_layer(&other, deadline.saturating_duration_since(Instant::now())).await
+            {
                 Err(error) if error.reason() != Reason::Deadline => {}
                 opened => return Some(opened.map(drop)),
             }
@@ -97,11 +114,11 @@ impl Images {
 
     /// Removes the images of a lost layer that no other repository gives, so that their next start pulls again. True for such a layer.
     pub async fn remove_if_lost(&self, task: Sha256Digest, completes: bool) -> bool {
-        let (remotes, layers) = (self.store.of_task(task), vec![task.0.to_vec()]);
+        let (remotes, layers) = (self.parts.store.of_task(task), vec![task.0.to_vec()]);
         let wanted = FetchImage { layers, completes, ..FetchImage::default() };
         // A layer that was verified once may be on a peer that is away.
         let is_lost = remotes.iter().all(|remote| !remote.proven)
-            && self.peer.fetch_image(wanted).await.is_err_and(|error| error.reason() == Reason::Gone)
+            && self.parts.peer.fetch_image(wanted).await.is_err_and(|error| error.reason() == Reason::Gone)
             && self.open_elsewhere(task, Instant::now() + ELSEWHERE_DEADLINE).await.is_none();
         for remote in remotes.iter().filter(|_| is_lost) {
             let removed = tokio::time::timeout(ELSEWHERE_DEADLINE, self.remove_images(remote)).await;
@@ -113,9 +130,10 @@ impl Images {
     }
 
     async fn remove_images(&self, lost: &RemoteLayer) -> anyhow::Result<()> {
-        let parts = (&self.socket, &self.resolver, &self.differ);
-        let (Some(socket), Some(resolver), Some(differ)) = parts else { return Ok(()) };
-        let mut client = ImagesClient::new(containerd(socket.clone()));
+        let (Some(resolver), Some(differ)) = (&self.parts.resolver, &self.parts.differ) else {
+            return Ok(());
+        };
+        let mut client = ImagesClient::new(differ.channel());
         let has_blob = open_blob(differ, lost.layer.digest).await.is_ok();
         for namespace in &differ.namespaces().await? {
             let names = client.list(in_namespace(namespace, ListImagesRequest::default())?).await?;
@@ -136,7 +154,7 @@ impl Images {
             }
             if has_removed {
                 // Not awaited, because the collection waits for the failed start that may have led here.
-                tokio::spawn(collect_garbage(containerd(socket.clone()), namespace.clone()));
+                tokio::spawn(collect_garbage(differ.channel(), namespace.clone()));
             }
         }
         Ok(())
@@ -148,14 +166,15 @@ impl Images {
         let Some(own) = own.filter(|own| own.digest == lost.layer.digest) else { return false };
         for source in &image.sources {
             let layer = layer_at(source, &LayerRef { registry: lost.layer.registry.clone(), ..own.clone() });
-            let opened = self.peer.open_layer(&layer, ELSEWHERE_DEADLINE).await.map_err(|it| it.reason());
+            let opened =
+                self.parts.peer.open_layer(&layer, ELSEWHERE_DEADLINE).await.map_err(|it| it.reason());
             let is_gone = !has_blob && matches!(opened, Err(Reason::NotFound | Reason::BadReply));
             if !is_gone && !matches!(opened, Err(Reason::Misnamed)) {
                 return false;
             }
         }
         // containerd may have unpacked the layer for another namespace.
-        let (rows, chain_id) = (self.store.list(&Filters::default()), lost.chain_id.to_string());
+        let (rows, chain_id) = (self.parts.store.list(&Filters::default()), lost.chain_id.to_string());
         rows.iter().all(|row| row.remote.is_some() || !row.name.ends_with(&chain_id))
     }
 }

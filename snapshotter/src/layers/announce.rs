@@ -1,10 +1,11 @@
-use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_peer_client::{ClientError, LinkState, LocalClient, layer_to_wire};
 use d7y_proto::local::OpenImage;
 use d7y_types::{LayerRef, Sha256Digest};
+use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -15,7 +16,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// A pull announces its image again after this time, because the peer removes the layers of an abandoned pull after twice as long.
 const PULL_REPEATS_AFTER: Duration = Duration::from_secs(30);
 /// Images remembered; the one announced longest ago goes first.
-const MAX_REMEMBERED: usize = 256;
+const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
 /// What the peer has said about an image.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +29,7 @@ pub struct Announced {
 pub struct Announcer {
     peer: LocalClient,
     containerd: ContainerdConfig,
-    images: Mutex<BTreeMap<Sha256Digest, Image>>,
+    images: Mutex<LruCache<Sha256Digest, Image>>,
 }
 
 struct Image {
@@ -39,7 +40,7 @@ struct Image {
 
 impl Announcer {
     pub fn new(peer: LocalClient, containerd: ContainerdConfig) -> Self {
-        Self { peer, containerd, images: Mutex::default() }
+        Self { peer, containerd, images: Mutex::new(LruCache::new(MAX_REMEMBERED)) }
     }
 
     /// `layers` has the bottom layer first. `pulled_into` is the namespace, if the image is being pulled.
@@ -67,20 +68,12 @@ impl Announcer {
     fn remember(&self, manifest: Sha256Digest, is_pull: bool) -> Arc<OnceCell<Announced>> {
         let link = *self.peer.link().borrow();
         let mut images = self.images.lock();
-        let known = images.get(&manifest).filter(|image| image.link == link);
+        let known = images.peek(&manifest).filter(|image| image.link == link);
         if let Some(image) = known.filter(|image| !is_pull || image.started.elapsed() < PULL_REPEATS_AFTER) {
             return Arc::clone(&image.cell);
         }
-        while images.len() >= MAX_REMEMBERED {
-            let Some(oldest) = images.iter().min_by_key(|(_, image)| image.started).map(|(key, _)| *key)
-            else {
-                break;
-            };
-            images.remove(&oldest);
-        }
-        let image = Image { started: Instant::now(), link, cell: Arc::default() };
-        let cell = Arc::clone(&image.cell);
-        images.insert(manifest, image);
+        let cell = Arc::new(OnceCell::new());
+        images.put(manifest, Image { started: Instant::now(), link, cell: Arc::clone(&cell) });
         cell
     }
 }

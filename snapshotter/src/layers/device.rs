@@ -1,7 +1,6 @@
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -16,6 +15,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::layers::chunks::{ChunkTable, Present};
 use crate::layers::registry::Backing;
+use crate::layers::starts::{Step, What};
 
 /// What indexes may take together while they are decoded, and while a bootstrap is made of them, which takes about five
 /// times as much. One that is larger waits until it is alone.
@@ -129,7 +129,6 @@ impl Device {
 
     /// What the device takes on disk, in bytes.
     pub fn stored_bytes(&self) -> io::Result<u64> {
-        use std::os::unix::fs::MetadataExt;
         Ok(self.file.metadata()?.blocks() * 512)
     }
 }
@@ -201,11 +200,12 @@ impl DeviceSlot {
     }
 
     /// Waits until the peer has the layer's index. Reads nothing of it.
-    pub async fn wait_for_index(&self, peer: &LocalClient, deadline: Instant) -> Result<(), DeviceError> {
-        match self.current(peer) {
-            Some(_) => Ok(()),
-            None => self.ask(peer, deadline).await.map(drop),
+    pub async fn wait_for_index(&self, peer: &LocalClient, deadline: Instant) -> Result<Step, DeviceError> {
+        let began = Instant::now();
+        if self.current(peer).is_none() {
+            self.ask(peer, deadline).await?;
         }
+        Ok(Step { what: What::Index, layer: Some(self.task), began, took: began.elapsed() })
     }
 
     /// Opens the device and returns the index too.
@@ -251,12 +251,7 @@ impl DeviceSlot {
         deadline: Instant,
     ) -> Result<(LinkState, LayerOpened), DeviceError> {
         let layer = self.task;
-        let mut link = peer.link();
-        let wait = link.wait_for(|link| matches!(link, LinkState::Up(_)));
-        let link = match tokio::time::timeout_at(deadline.into(), wait).await {
-            Ok(Ok(link)) => *link,
-            _ => return Err(DeviceError::Busy { layer }),
-        };
+        let link = wait_for_peer(peer, deadline).await.ok_or(DeviceError::Busy { layer })?;
         let opened = peer.open_layer(&self.layer, remaining(deadline)).await;
         Ok((link, opened.map_err(|source| DeviceError::Peer { layer, source })?))
     }
@@ -265,6 +260,14 @@ impl DeviceSlot {
     pub fn close(&self) {
         *self.open.write() = None;
     }
+}
+
+/// The connection to the peer, or `None` if there is none by the deadline.
+pub async fn wait_for_peer(peer: &LocalClient, deadline: Instant) -> Option<LinkState> {
+    let mut link = peer.link();
+    let wait = link.wait_for(|link| matches!(link, LinkState::Up(_)));
+    let found = *tokio::time::timeout_at(deadline.into(), wait).await.ok()?.ok()?;
+    Some(found)
 }
 
 fn weigh(layer: Sha256Digest, path: &str) -> Result<u32, DeviceError> {
@@ -284,12 +287,9 @@ fn load(
     link: LinkState,
     opened: &LayerOpened,
 ) -> Result<(Device, LayerIndex), DeviceError> {
-    let index_file = open(layer, &opened.index_path)?;
-    let sealed = read_index(&index_file).map_err(|source| DeviceError::File {
-        layer,
-        path: opened.index_path.clone(),
-        source,
-    })?;
+    let (mut sealed, path) = (Vec::new(), opened.index_path.as_str());
+    let read = open(layer, path)?.take(MAX_INDEX_BYTES as u64 + 1).read_to_end(&mut sealed);
+    read.map_err(|source| DeviceError::File { layer, path: path.into(), source })?;
     let index = open_unchanged(&sealed).map_err(|source| DeviceError::Index { layer, source })?;
     if index.layer != layer {
         return Err(DeviceError::OtherLayer { layer, found: index.layer });
@@ -305,14 +305,7 @@ fn load(
 }
 
 fn open(layer: Sha256Digest, path: &str) -> Result<File, DeviceError> {
-    File::open(Path::new(path)).map_err(|source| DeviceError::File { layer, path: path.into(), source })
-}
-
-fn read_index(file: &File) -> io::Result<Vec<u8>> {
-    use std::io::Read;
-    let mut sealed = Vec::new();
-    file.take(MAX_INDEX_BYTES as u64 + 1).read_to_end(&mut sealed)?;
-    Ok(sealed)
+    File::open(path).map_err(|source| DeviceError::File { layer, path: path.into(), source })
 }
 
 fn layout(index: &LayerIndex) -> Sha256Digest {

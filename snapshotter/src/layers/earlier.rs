@@ -6,15 +6,14 @@ use anyhow::Context;
 use d7y_fuse::mounts::mount_points_below;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
-use crate::layers::registry::{NEXT, SKIPPED};
+use crate::layers::registry::NEXT;
 use crate::place::Place;
 
 const MOUNTS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("mounts.1");
 const COUNTERS: TableDefinition<'_, &str, u64> = TableDefinition::new("counters");
 const NEXT_ID: &str = "next mount id";
 
-/// Writes the records where they are now, once. The old ones stay for the earlier version, should it be put back, until the
-/// machine is started anew; the numbers that it goes on with are no others'.
+/// Writes the records where they are now, once.
 pub fn bring_over(database: &Database, place: &Place) -> anyhow::Result<()> {
     let directory = place.records();
     if directory.join(NEXT).exists() {
@@ -26,9 +25,9 @@ pub fn bring_over(database: &Database, place: &Place) -> anyhow::Result<()> {
         Err(TableError::TableDoesNotExist(_)) => return Ok(()),
         mounts => mounts.context(context)?,
     };
-    let transaction = database.begin_write()?;
     if mount_points_below(&place.fuse())?.is_empty() {
         drop(mounts);
+        let transaction = database.begin_write()?;
         transaction.delete_table(MOUNTS)?;
         return Ok(transaction.commit()?);
     }
@@ -37,8 +36,6 @@ pub fn bring_over(database: &Database, place: &Place) -> anyhow::Result<()> {
         fs::write(directory.join(id.value().to_string()), record.value())?;
     }
     let next = reading.open_table(COUNTERS)?.get(NEXT_ID)?.map_or(0, |next| next.value());
-    transaction.open_table(COUNTERS)?.insert(NEXT_ID, next + u64::from(SKIPPED))?;
-    transaction.commit()?;
     fs::write(directory.join(NEXT), next.to_string())?;
     Ok(())
 }

@@ -58,7 +58,7 @@ pub(super) fn mount(image: &SparseImage, source: ErofsSource<'_>, target: &Path)
 }
 
 /// Names an open file for as long as it is open, even when its own name is gone.
-pub(super) fn path_of_descriptor(file: &File) -> PathBuf {
+pub(crate) fn path_of_descriptor(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 

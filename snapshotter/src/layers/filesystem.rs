@@ -1,15 +1,14 @@
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use d7y_fuse::{
-    Attributes, BackgroundReads, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId,
-    ReadReply, Timestamp, XattrNames,
+    Attributes, BackgroundReads, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply,
+    Timestamp,
 };
+use d7y_image::NodeKind;
 use d7y_types::ByteRange;
 use parking_lot::RwLock;
 
@@ -44,7 +43,7 @@ const TREES_NODE: NodeId = NodeId(3);
 const DISKS_NODE: NodeId = NodeId(4);
 const BLOBS_NODE: NodeId = NodeId(5);
 const EMPTY_LAYER_NODE: NodeId = NodeId(6);
-/// The upper halves of the node ids of a disk. No mount has these ids, so an older snapshotter answers ESTALE for them.
+/// The upper halves of the node ids of a disk. No mount has these ids.
 const DISK_DIRECTORY_NODES: u32 = 1;
 const DISK_FILE_NODES: u32 = 2;
 
@@ -90,7 +89,7 @@ impl Place {
     fn parent(&self) -> NodeId {
         match self {
             Self::Tree(id, _, tree, node) => {
-                tree.parent(*node).map_or(TREES_NODE, |parent| tree::node_id(*id, parent))
+                tree.parent(*node).map_or(TREES_NODE, |parent| node_id(id.0, parent.0))
             }
             Self::DiskDirectory(_) => DISKS_NODE,
             Self::Top(_) | Self::Device(_) | Self::Disk(_) | Self::Blob(_) | Self::EmptyLayer => NodeId::ROOT,
@@ -211,10 +210,8 @@ impl Filesystem for LayerFilesystem {
             }
             Place::Tree(id, _, tree, directory) => {
                 tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?;
-                match tree.child(directory, name.as_bytes()) {
-                    Some(child) => tree::node_id(id, child),
-                    None => return Ok(None),
-                }
+                let Some(child) = tree.child(directory, name.as_bytes()) else { return Ok(None) };
+                node_id(id.0, child.0)
             }
         };
         self.attributes(node).map(|attributes| Some(Entry { node, attributes }))
@@ -258,9 +255,10 @@ impl Filesystem for LayerFilesystem {
     fn read(&self, node: NodeId, range: ByteRange, reply: ReadReply) {
         let (source, start, bytes) = match self.place(node) {
             Ok(Place::Device(layer)) => (Arc::clone(&layer.source), 0, layer.device_bytes),
-            Ok(Place::Tree(_, source, tree, node)) => match tree::content(tree.node(node)) {
-                Ok(content) => (source, content.offset, content.length),
-                Err(errno) => return reply.error(errno),
+            Ok(Place::Tree(_, source, tree, node)) => match tree.node(node).kind {
+                NodeKind::Regular { device_offset, size } => (source, device_offset, size),
+                NodeKind::Directory { .. } => return reply.error(Errno::IS_A_DIRECTORY),
+                _ => return reply.error(Errno::INVALID),
             },
             Ok(Place::Disk(disk)) => return disk.read(&self.reader, range, reply),
             Ok(Place::Blob(_)) => return self.blobs.read(node, range, reply),
@@ -280,89 +278,61 @@ impl Filesystem for LayerFilesystem {
         BackgroundReads { most: u16::MAX, congested_from: CONGESTED_FROM_READS }
     }
 
-    fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
+    fn read_directory(&self, node: NodeId, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
         let place = self.place(node)?;
-        let mut listing = Listing { offset, next: 0, sink };
-        if listing.add(OsStr::new("."), node, FileKind::Directory).is_break()
-            || listing.add(OsStr::new(".."), place.parent(), FileKind::Directory).is_break()
-        {
-            return Ok(());
-        }
+        let parent = place.parent();
         match place {
             Place::Top(directory) => {
-                for (name, node, kind) in self.list_top(directory) {
-                    if listing.add(OsStr::new(&name), node, kind).is_break() {
-                        break;
-                    }
-                }
+                sink.fill(parent, &self.list_top(directory), |(name, node, kind)| {
+                    (OsStr::new(name), *node, *kind)
+                });
             }
             Place::DiskDirectory(id) => {
-                let _ = listing.add(OsStr::new(DISK_FILE), node_id(DISK_FILE_NODES, id), FileKind::Regular);
+                let file = node_id(DISK_FILE_NODES, id);
+                sink.fill(parent, [DISK_FILE], |name| (OsStr::new(name), file, FileKind::Regular));
             }
             Place::Device(_) | Place::Disk(_) | Place::Blob(_) | Place::EmptyLayer => {
                 return Err(Errno::NOT_A_DIRECTORY);
             }
             Place::Tree(id, _, tree, directory) => {
-                let children = tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?;
-                let done = listing.next.max(offset) - listing.next;
-                listing.next += done;
-                for (name, child) in children.iter().skip(usize::try_from(done).unwrap_or(usize::MAX)) {
-                    let kind = tree::kind(tree.node(*child));
-                    if listing.add(OsStr::from_bytes(name), tree::node_id(id, *child), kind).is_break() {
-                        break;
-                    }
-                }
+                sink.fill(
+                    parent,
+                    tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?,
+                    |(name, child)| {
+                        (OsStr::from_bytes(name), node_id(id.0, child.0), tree::kind(tree.node(*child)))
+                    },
+                );
             }
         }
         Ok(())
     }
 
-    fn read_link(&self, node: NodeId) -> Result<Cow<'_, [u8]>, Errno> {
+    fn read_link(&self, node: NodeId) -> Result<Vec<u8>, Errno> {
         match self.place(node)? {
-            Place::Tree(_, _, tree, node) => tree::link_target(tree.node(node)).map(Cow::Owned),
-            Place::EmptyLayer => Ok(Cow::Borrowed(self.empty.as_os_str().as_bytes())),
+            Place::Tree(_, _, tree, node) => match &tree.node(node).kind {
+                NodeKind::Symlink(target) => Ok(target.clone()),
+                _ => Err(Errno::INVALID),
+            },
+            Place::EmptyLayer => Ok(self.empty.as_os_str().as_bytes().to_vec()),
             _ => Err(Errno::INVALID),
         }
     }
 
-    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Cow<'_, [u8]>, Errno> {
+    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Vec<u8>, Errno> {
         match self.place(node)? {
             Place::Tree(_, _, tree, node) => {
                 let is_known =
                     XATTR_PREFIXES.iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()));
                 let absent = if is_known { Errno::NO_DATA } else { Errno::NOT_SUPPORTED };
-                let value = tree.node(node).xattr(name.as_bytes()).ok_or(absent)?;
-                Ok(Cow::Owned(value.to_vec()))
+                tree.node(node).xattr(name.as_bytes()).map(<[u8]>::to_vec).ok_or(absent)
             }
             _ => Err(Errno::NO_DATA),
         }
     }
 
-    fn list_xattr(&self, node: NodeId, names: &mut XattrNames) -> Result<(), Errno> {
-        if let Place::Tree(_, _, tree, node) = self.place(node)? {
-            for (name, _) in &tree.node(node).xattrs {
-                names.push(OsStr::from_bytes(name));
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Counts entries so that a listing can go on where the kernel's last one ended.
-struct Listing<'l, 's> {
-    offset: u64,
-    /// The offset of the entry to come.
-    next: u64,
-    sink: &'l mut DirectorySink<'s>,
-}
-
-impl Listing<'_, '_> {
-    fn add(&mut self, name: &OsStr, node: NodeId, kind: FileKind) -> ControlFlow<()> {
-        self.next += 1;
-        if self.next <= self.offset {
-            return ControlFlow::Continue(());
-        }
-        self.sink.add(&DirectoryEntry { name, node, kind, next: self.next })
+    fn list_xattr(&self, node: NodeId) -> Result<Vec<u8>, Errno> {
+        let Place::Tree(_, _, tree, node) = self.place(node)? else { return Ok(Vec::new()) };
+        Ok(tree.node(node).xattrs.iter().flat_map(|(name, _)| name.iter().copied().chain([0])).collect())
     }
 }
 

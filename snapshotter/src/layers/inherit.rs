@@ -11,6 +11,8 @@ use d7y_image::{MODE_MASK, Node, NodeId, NodeKind, Tree};
 use rustix::fs::{XattrFlags, lgetxattr, llistxattr, lsetxattr};
 use rustix::io::Errno;
 
+use crate::layers::tree::directories;
+
 /// The kernel's limit of a list of names and of a value (`XATTR_LIST_MAX`, `XATTR_SIZE_MAX`), in bytes.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 
@@ -19,7 +21,8 @@ const MAX_XATTR_BYTES: usize = 64 << 10;
 ///
 /// `lowers` are the unpacked or mounted layers below, the nearest first.
 pub fn inherit(tree: &mut Tree, lowers: &[PathBuf]) -> io::Result<bool> {
-    let implied = implied_paths(tree);
+    let is_implied = |id| matches!(tree.node(id).kind, NodeKind::Directory { implied: true, .. });
+    let implied: Vec<_> = directories(tree).filter(|(id, _)| is_implied(*id)).map(|(_, path)| path).collect();
     if implied.is_empty() || lowers.is_empty() {
         return Ok(false);
     }
@@ -52,23 +55,6 @@ pub fn inherit_on_disk(layer: &Path, lowers: &[PathBuf]) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Paths without a leading slash. Parents before children.
-fn implied_paths(tree: &Tree) -> Vec<Vec<u8>> {
-    let mut found = Vec::new();
-    let mut open = vec![(NodeId::ROOT, Vec::new())];
-    while let Some((id, path)) = open.pop() {
-        let NodeKind::Directory { children, implied } = &tree.node(id).kind else { continue };
-        for (name, child) in children.iter().filter(|(_, child)| tree.node(**child).is_directory()) {
-            let below = if path.is_empty() { name.to_vec() } else { [path.as_slice(), name].join(&b'/') };
-            open.push((*child, below));
-        }
-        if *implied {
-            found.push(path);
-        }
-    }
-    found
 }
 
 /// What a directory tree on disk has along some paths.

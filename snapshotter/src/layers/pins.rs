@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use d7y_peer_client::{ClientError, LocalClient, layer_to_wire, layers_checksum};
-use d7y_proto::local::{ChangeLayers, Reason};
+use d7y_proto::local::ChangeLayers;
 use d7y_types::{Format, LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -15,18 +15,13 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The layers that the peer has to keep for one reason, told to it until it agrees, and again after each reconnect.
+#[derive(Default)]
 pub struct Pins {
     wanted: Mutex<BTreeSet<Sha256Digest>>,
     /// Counts the changes of `wanted`.
     version: watch::Sender<u64>,
     /// The last version that the peer has agreed to.
     agreed: watch::Sender<u64>,
-}
-
-impl Default for Pins {
-    fn default() -> Self {
-        Self { wanted: Mutex::default(), version: watch::Sender::new(0), agreed: watch::Sender::new(0) }
-    }
 }
 
 impl Pins {
@@ -127,19 +122,17 @@ impl List<'_> {
                 checksum: layers_checksum(tasks),
             };
             match peer.change_layers(change, ATTEMPT).await {
-                // The peer has another list, or is too old for changes.
+                // The peer has another list.
                 Err(ClientError::Refused { .. }) => {}
                 changed => return changed.map(|()| now),
             }
         }
-        if store.is_none() {
-            return peer.pin_layers(tasks.iter().copied(), ATTEMPT).await.map(|()| now);
+        let all = tasks.iter().copied();
+        match self {
+            Self::Mounted => peer.pin_layers(all, ATTEMPT).await?,
+            Self::OfImages(_) => peer.set_image_layers(all, &self.readable(tasks.iter()), ATTEMPT).await?,
         }
-        match peer.set_image_layers(tasks.iter().copied(), &self.readable(tasks.iter()), ATTEMPT).await {
-            // An older peer does not know the request.
-            Ok(()) | Err(ClientError::Refused { reason: Reason::Invalid, .. }) => Ok(now),
-            Err(error) => Err(error),
-        }
+        Ok(now)
     }
 
     fn readable<'a>(&self, tasks: impl Iterator<Item = &'a Sha256Digest>) -> Vec<LayerRef> {

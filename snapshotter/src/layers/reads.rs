@@ -145,13 +145,6 @@ enum Readable {
     Bytes(Vec<u8>),
 }
 
-/// Who ended the wait of a read: the last peer that gave something.
-#[derive(Default)]
-struct GivenBy {
-    source: Giver,
-    parent: String,
-}
-
 /// A read that the device does not answer at once.
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
@@ -167,16 +160,8 @@ struct Miss<'s> {
     source: &'s Source,
     waiting: Waiting,
     caller: Caller,
-    given_by: GivenBy,
-}
-
-impl Miss<'_> {
-    /// Notes who gave the bytes that came, if any did.
-    fn take(&mut self, present: RangePresent) -> Vec<u8> {
-        let source = Giver::try_from(present.source).unwrap_or_default();
-        self.given_by = GivenBy { source, parent: present.parent };
-        present.uncached
-    }
+    /// The last source that gave something, and its address.
+    given_by: (Giver, String),
 }
 
 impl Reader {
@@ -299,7 +284,7 @@ impl Reader {
         let (began, request) = (Instant::now(), self.ids.request());
         let span = self.spans.root(|| request);
         let caller = span.map_or_else(|| Caller::new(request), |span| span.caller());
-        let mut miss = Miss { source, waiting, caller, given_by: GivenBy::default() };
+        let mut miss = Miss { source, waiting, caller, given_by: Default::default() };
         let slow_read = self.slow_reads.begin(layer);
         // Without a turn the deadline has passed. The read then succeeds only if its data has arrived meanwhile.
         let turn = self.turns.take(layer, &mut miss.waiting.deadline, self.deadline).await;
@@ -313,7 +298,7 @@ impl Reader {
         }
         let (took, failed) = (began.elapsed(), result.is_err());
         slow_read.end(failed);
-        let GivenBy { source: giver, parent } = miss.given_by;
+        let (giver, parent) = miss.given_by;
         let wait = Wait { request, layer, range, began, took, source: giver, parent, failed };
         self.metrics.missed(source_name(giver), took);
         self.starts.waited(&wait);
@@ -390,7 +375,8 @@ impl Reader {
             true => self.peer.bring_unreadable(layer, wanted, Some(caller), left).await,
             false => self.peer.bring(layer, wanted, Some(caller), left).await,
         };
-        let fetched = miss.take(brought.map_err(ReadError::Peer)?);
+        let RangePresent { source: giver, parent, uncached: fetched } = brought.map_err(ReadError::Peer)?;
+        miss.given_by = (Giver::try_from(giver).unwrap_or_default(), parent);
         if !device.is_current(&self.peer) {
             return Ok(None);
         }

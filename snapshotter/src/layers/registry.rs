@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::layers::driver::Driver;
 pub use crate::place::MountId;
-use crate::place::{numbers_in, write_whole};
+use crate::place::{numbers_in, unless_missing, write_whole};
 
 /// The file with the next number.
 pub(super) const NEXT: &str = "next";
 /// More than a node mounts between two starts: where the next number is lost, numbers go on this far behind the last one
 /// that is known.
-pub(super) const SKIPPED: u32 = 1 << 20;
+const SKIPPED: u32 = 1 << 20;
 /// Smaller numbers are the FUSE mount's own directories.
 pub const FIRST_ID: u32 = 16;
 /// The file that lists the ids derived during this boot, each with a fingerprint of its content.
@@ -178,9 +178,7 @@ impl Registry {
     pub fn forget(&self, ids: &[MountId]) {
         let mut state = self.state.lock();
         for id in ids {
-            if let Err(error) = fs::remove_file(self.directory.join(id.to_string()))
-                && error.kind() != io::ErrorKind::NotFound
-            {
+            if let Err(error) = fs::remove_file(self.directory.join(id.to_string())).or_else(unless_missing) {
                 tracing::warn!(%error, %id, "failed to delete the record of a removed mount");
             }
             if let Some(record) = state.records.remove(id) {

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_fuse::mounts::{self, IdMappedMounts, MountError, MountPoint};
-use d7y_fuse::{DeviceError, Filesystem, FuseDevice, Privileges, Session, Start};
+use anyhow::{Context, Result};
+use d7y_fuse::mounts::{self, IdMappedMounts, MountPoint};
+use d7y_fuse::{Filesystem, FuseDevice, Privileges, Session, Start};
 use d7y_peer_client::LocalClient;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::config::DriverChoice;
-use crate::layers::driver::{Driver, DriverError};
+use crate::layers::driver::Driver;
 use crate::place::Place;
 
 /// The name under which the FUSE descriptor is parked with the peer, and kept by the service manager.
@@ -24,25 +25,10 @@ const MAX_THREADS: usize = 4;
 const DEVICES_FILE_SYSTEM: &str = "fuse.d7y-devices";
 const TREE_FILE_SYSTEM: &str = "fuse.d7y-tree";
 
-#[derive(Debug, thiserror::Error)]
-pub enum SessionError {
-    #[error(transparent)]
-    Driver(#[from] DriverError),
-    #[error(transparent)]
-    Mount(#[from] MountError),
-    #[error(transparent)]
-    Device(#[from] DeviceError),
-    #[error("cannot make the FUSE mount's directory")]
-    Directory(#[source] io::Error),
-    #[error(transparent)]
-    Start(#[from] d7y_fuse::SessionError),
-}
-
 /// The FUSE mount's connection: one that outlived an earlier snapshotter, or none yet.
 pub struct Connection {
     live: Option<FuseDevice>,
     driver: Driver,
-    privileges: Privileges,
 }
 
 impl Connection {
@@ -54,24 +40,20 @@ impl Connection {
         peer: &LocalClient,
         place: &Place,
         choice: DriverChoice,
-    ) -> Result<Self, SessionError> {
+    ) -> Result<Self> {
         let fuse = place.fuse();
-        if let Some(mount) = fuse_mount(&fuse)?
-            && let Some(privileges) = privileges_of(&mount)
+        let mut found = mounts::mount_points_below(&fuse)?.into_iter();
+        if let Some(mount) = found.find(|mount| mount.file_system.starts_with("fuse"))
+            && [DEVICES_FILE_SYSTEM, TREE_FILE_SYSTEM].contains(&mount.file_system.as_str())
             && let Some(device) = take(inherited, peer, &mount).await
         {
             tracing::info!("taking over the mounts of the previous snapshotter");
             let driver = Driver::choose(choice, place, true).await?;
-            return Ok(Self { live: Some(device), driver, privileges });
+            return Ok(Self { live: Some(device), driver });
         }
         clear(place)?;
-        std::fs::create_dir_all(&fuse).map_err(SessionError::Directory)?;
-        let driver = Driver::choose(choice, place, false).await?;
-        let privileges = match driver {
-            Driver::Erofs => Privileges::Sealed,
-            Driver::Fuse => Privileges::Container,
-        };
-        Ok(Self { live: None, driver, privileges })
+        std::fs::create_dir_all(&fuse).context("cannot make the FUSE mount's directory")?;
+        Ok(Self { live: None, driver: Driver::choose(choice, place, false).await? })
     }
 
     /// The driver of new mounts.
@@ -84,10 +66,14 @@ impl Connection {
     }
 
     /// Serves the connection, mounting it first when there is none.
-    pub fn serve(self, place: &Place, filesystem: Arc<dyn Filesystem>) -> Result<Session, SessionError> {
+    pub fn serve(self, place: &Place, filesystem: Arc<dyn Filesystem>) -> Result<Session> {
+        let privileges = match self.driver {
+            Driver::Erofs => Privileges::Sealed,
+            Driver::Fuse => Privileges::Container,
+        };
         let (device, start) = match self.live {
             Some(device) => (device, Start::Attached),
-            None => (FuseDevice::mount(&place.fuse(), self.privileges)?, Start::Fresh),
+            None => (FuseDevice::mount(&place.fuse(), privileges)?, Start::Fresh),
         };
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);
         let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
@@ -132,16 +118,11 @@ async fn take(
 }
 
 async fn take_from_peer(peer: &LocalClient) -> Option<OwnedFd> {
-    match peer.take_descriptor(FUSE_DESCRIPTOR, HAND_OVER_DEADLINE).await {
-        Ok(descriptor) => descriptor,
-        Err(error) => {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "failed to get the FUSE descriptor that d7y-peer holds to keep mounts alive"
-            );
-            None
-        }
-    }
+    peer.take_descriptor(FUSE_DESCRIPTOR, HAND_OVER_DEADLINE).await.unwrap_or_else(|error| {
+        let error = &error as &dyn std::error::Error;
+        tracing::warn!(error, "failed to get the FUSE descriptor that d7y-peer holds to keep mounts alive");
+        None
+    })
 }
 
 /// Whether the descriptor may be of this mount: newer kernels tell a connection's number, the mount's minor one.
@@ -159,21 +140,8 @@ fn is_connected(descriptor: &OwnedFd) -> bool {
     poll(&mut polled, Some(&now)).is_ok() && !polled[0].revents().contains(PollFlags::ERR)
 }
 
-fn fuse_mount(fuse: &Path) -> Result<Option<MountPoint>, SessionError> {
-    let mounts = mounts::mount_points_below(fuse)?;
-    Ok(mounts.into_iter().find(|mount| mount.file_system.starts_with("fuse")))
-}
-
-fn privileges_of(mount: &MountPoint) -> Option<Privileges> {
-    match mount.file_system.as_str() {
-        DEVICES_FILE_SYSTEM => Some(Privileges::Sealed),
-        TREE_FILE_SYSTEM => Some(Privileges::Container),
-        _ => None,
-    }
-}
-
 /// Leaves the overlays of guests to `container::orphans::kill_containers`, because those on complete layers still work.
-fn clear(place: &Place) -> Result<(), SessionError> {
+fn clear(place: &Place) -> Result<()> {
     for directory in [place.disk_mount_points(), place.mount_points(), place.fuse()] {
         for mount in mounts::mount_points_below(&directory)? {
             tracing::info!(path = %mount.path.display(), "unmounting a leftover mount of the previous snapshotter");

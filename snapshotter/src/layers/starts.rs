@@ -7,7 +7,6 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::mem::discriminant;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_proto::local::Source;
@@ -34,8 +33,6 @@ const WINDOW: Duration = Duration::from_secs(120);
 pub struct Starts {
     images: Mutex<VecDeque<Pull>>,
     starts: Mutex<VecDeque<Start>>,
-    /// Starts that may still be within their window.
-    open: AtomicUsize,
     /// The cold starts that are remembered no more. Taken after `starts`.
     earlier: Mutex<ColdCounts>,
 }
@@ -47,8 +44,8 @@ pub type ColdCounts = [u64; Vitals::COLD_START_CLASSES];
 #[derive(Debug, Clone)]
 pub struct Pull {
     manifest: Sha256Digest,
-    began: Instant,
-    steps: Vec<Step>,
+    pub began: Instant,
+    pub steps: Vec<Step>,
     /// Its time, until a container has started from it.
     unspent: Option<Duration>,
 }
@@ -166,7 +163,6 @@ impl Starts {
             oldest.count_in(&mut self.earlier.lock());
         }
         starts.push_back(start);
-        self.open.store(starts.len(), Ordering::Release);
     }
 
     /// Notes the form that a container in a virtual machine was given. It is decided after the start has been noted.
@@ -178,20 +174,11 @@ impl Starts {
 
     /// Notes a read that had to wait, with every container that may have asked for it.
     pub fn waited(&self, wait: &Wait) {
-        if self.open.load(Ordering::Acquire) == 0 {
-            return;
-        }
-        let mut starts = self.starts.lock();
-        let open = starts.iter_mut().filter(|start| start.began.elapsed() < WINDOW);
-        let mut any = false;
-        for start in open {
-            any = true;
-            if start.layers.contains(&wait.layer) {
+        let now = Instant::now();
+        for start in self.starts.lock().iter_mut() {
+            if now - start.began < WINDOW && start.layers.contains(&wait.layer) {
                 start.reads.note(wait);
             }
-        }
-        if !any {
-            self.open.store(0, Ordering::Release);
         }
     }
 
@@ -231,14 +218,6 @@ impl Step {
 }
 
 impl Pull {
-    pub fn began(&self) -> Instant {
-        self.began
-    }
-
-    pub fn steps(&self) -> &[Step] {
-        &self.steps
-    }
-
     /// Some is asked again for each layer: what the first one waited for is what was waited for.
     fn note(&mut self, step: Step) {
         let same =

@@ -74,6 +74,13 @@ pub struct LayersParts {
 #[derive(Debug, Default)]
 struct Entry(Mutex<Option<MountedAt>>);
 
+impl Entry {
+    /// `None` also while it is being mounted or unmounted.
+    fn mounted_id(&self) -> Option<MountId> {
+        self.0.try_lock()?.as_ref().map(|mounted| mounted.id)
+    }
+}
+
 #[derive(Debug)]
 struct MountedAt {
     id: MountId,
@@ -229,11 +236,8 @@ impl Layers {
             Backing::Direct => mounts::READ_AHEAD_KB,
         };
         let bootstrap = &place.renumbered_bootstrap(id);
-        match erofs::mount(
-            image,
-            ErofsSource { bootstrap, devices: &[device], device_reads, read_ahead_kb },
-            &target,
-        ) {
+        let source = ErofsSource { bootstrap, devices: &[device], device_reads, read_ahead_kb };
+        match erofs::mount(image, source, &target) {
             // A full disk must not count as the kernel's refusal of a direct mount.
             Err(MountError::Image(source)) => return Err(file(source)),
             mounted => mounted?,
@@ -274,6 +278,7 @@ impl Layers {
     fn adopt_one(&self, id: MountId, record: &MountRecord, mounted: &HashSet<PathBuf>) -> bool {
         let place = &self.parts.place;
         let (path, tree) = match record.key.driver {
+            Driver::Erofs if !is_mounted(&place.mount_point(id), mounted) => return false,
             Driver::Erofs => (place.mount_point(id), None),
             // The previous snapshotter died before it made the mount point of an EROFS mount.
             Driver::Fuse if record.key.backing == Backing::Direct => return false,
@@ -285,9 +290,6 @@ impl Layers {
                 (place.fuse().join(TREES).join(id.to_string()), Some(tree))
             }
         };
-        if record.key.driver == Driver::Erofs && !is_mounted(&path, mounted) {
-            return false;
-        }
         let slot = self.slot(&record.layer);
         if record.key.backing == Backing::Served {
             self.show(id, record, &slot, tree);
@@ -306,7 +308,7 @@ impl Layers {
     /// `needs` is asked again under the lock of each layer that is to go: a snapshot may have come since. What a container
     /// stands on stays in any case, whether its snapshot is known or not.
     pub fn sweep(&self, needs: impl Fn() -> Arc<Needs>, idle: Duration) {
-        let all: Vec<_> = self.entries.lock().iter().map(|(key, entry)| (*key, Arc::clone(entry))).collect();
+        let all = self.entries_where(|_| true);
         let at_first = needs();
         let stacked = LazyCell::new(|| Stacked::read().ok());
         let is_stacked = |path: &Path| stacked.as_ref().is_none_or(|stacked| stacked.has(path));
@@ -334,18 +336,13 @@ impl Layers {
     fn is_superseded(&self, key: &MountKey) -> bool {
         let direct = MountKey { backing: Backing::Direct, ..*key };
         let entry = self.entries.lock().get(&direct).filter(|_| direct != *key).cloned();
-        entry.is_some_and(|entry| entry.0.try_lock().is_some_and(|state| state.is_some()))
+        entry.is_some_and(|entry| entry.mounted_id().is_some())
     }
 
     /// Notes that a container has needed these layers until now.
     pub fn were_used(&self, layers: &HashSet<Sha256Digest>) {
-        let entries: Vec<_> = {
-            let entries = self.entries.lock();
-            let of = entries.iter().filter(|(key, _)| layers.contains(&key.layer));
-            of.map(|(_, entry)| Arc::clone(entry)).collect()
-        };
         // Busy: it is being mounted, which is use, or unmounted.
-        for entry in entries {
+        for (_, entry) in self.entries_where(|key| layers.contains(&key.layer)) {
             if let Some(mut state) = entry.0.try_lock()
                 && let Some(mounted) = state.as_mut()
             {
@@ -405,11 +402,7 @@ impl Layers {
         lowers: &[PathBuf],
     ) -> HashMap<Sha256Digest, MountedLayer> {
         let layers: HashSet<_> = chain.iter().filter_map(|layer| Some(self.slot_of(layer)?.task)).collect();
-        let entries: Vec<_> = {
-            let entries = self.entries.lock();
-            let of_chain = entries.iter().filter(|(key, _)| layers.contains(&key.layer));
-            of_chain.map(|(key, entry)| (*key, Arc::clone(entry))).collect()
-        };
+        let entries = self.entries_where(|key| layers.contains(&key.layer));
         let mounts = entries.into_iter().filter_map(|(key, entry)| {
             let state = entry.0.lock();
             let mounted = state.as_ref().filter(|mounted| lowers.contains(&mounted.path))?;
@@ -437,8 +430,7 @@ impl Layers {
     /// The layers that are mounted. Those that are being mounted or unmounted right now count as not.
     pub fn mounted(&self) -> HashSet<Sha256Digest> {
         let entries = self.entries.lock();
-        let is_mounted = |entry: &Entry| entry.0.try_lock().is_some_and(|state| state.is_some());
-        entries.iter().filter(|(_, entry)| is_mounted(entry)).map(|(key, _)| key.layer).collect()
+        entries.iter().filter(|(_, entry)| entry.mounted_id().is_some()).map(|(key, _)| key.layer).collect()
     }
 
     /// What the layer takes on this node's disk, in bytes, as far as it is known without asking the peer.
@@ -454,14 +446,21 @@ impl Layers {
 
     /// The names of the files that lie at offsets of a layer's device, as far as the layer is mounted. Blocks.
     pub fn files_at(&self, layer: Sha256Digest, offsets: &[u64]) -> HashMap<u64, String> {
-        let entries: Vec<_> =
-            self.entries.lock().iter().map(|(key, entry)| (*key, Arc::clone(entry))).collect();
-        let mut ids = entries.iter().filter(|(key, _)| key.layer == layer).filter_map(|(_, entry)| {
-            entry.0.try_lock().and_then(|state| state.as_ref().map(|mounted| mounted.id))
-        });
-        let bootstrap = ids.next().and_then(|id| fs::read(self.parts.place.bootstrap(id)).ok());
+        let entries = self.entries_where(|key| key.layer == layer);
+        let id = entries.iter().find_map(|(_, entry)| entry.mounted_id());
+        let bootstrap = id.and_then(|id| fs::read(self.parts.place.bootstrap(id)).ok());
         let tree = bootstrap.and_then(|bytes| read_bootstrap(&bytes).ok());
         tree.map(|tree| files_at(&tree, offsets)).unwrap_or_default()
+    }
+
+    /// A copy, so that the caller can lock the entries without holding the table.
+    fn entries_where(&self, is_wanted: impl Fn(&MountKey) -> bool) -> Vec<(MountKey, Arc<Entry>)> {
+        let entries = self.entries.lock();
+        entries
+            .iter()
+            .filter(|(key, _)| is_wanted(key))
+            .map(|(key, entry)| (*key, Arc::clone(entry)))
+            .collect()
     }
 
     fn slot_of(&self, layer: &ChainLayer) -> Option<Arc<DeviceSlot>> {

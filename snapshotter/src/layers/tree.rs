@@ -3,12 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use d7y_fuse::{Attributes, Errno, FileKind, NodeId, Timestamp};
-use d7y_image::{Node, NodeKind, Tree};
-use d7y_types::ByteRange;
+use d7y_fuse::{Attributes, FileKind, Timestamp};
+use d7y_image::{Node, NodeId, NodeKind, Tree};
 
 use crate::layers::numbers::FuseNumbers;
-use crate::layers::registry::MountId;
 
 /// A layer's tree with its inode numbers.
 pub struct ServedTree {
@@ -17,12 +15,12 @@ pub struct ServedTree {
     /// The ctime of all files. In the mounts of earlier releases, it is the mtime.
     changed: Option<Timestamp>,
     /// The parent of each directory but the root.
-    parents: HashMap<d7y_image::NodeId, d7y_image::NodeId>,
+    parents: HashMap<NodeId, NodeId>,
 }
 
 impl ServedTree {
     pub fn new(tree: Tree, numbers: FuseNumbers, arrived: Option<Duration>) -> Self {
-        let (mut parents, mut open) = (HashMap::new(), vec![d7y_image::NodeId::ROOT]);
+        let (mut parents, mut open) = (HashMap::new(), vec![NodeId::ROOT]);
         while let Some(directory) = open.pop() {
             for child in tree.children(directory).into_iter().flat_map(|children| children.values()) {
                 if tree.node(*child).is_directory() {
@@ -36,15 +34,33 @@ impl ServedTree {
         Self { tree, numbers, changed, parents }
     }
 
-    pub fn attributes(&self, node: d7y_image::NodeId) -> Attributes {
-        attributes(self.node(node), self.changed)
+    pub fn attributes(&self, node: NodeId) -> Attributes {
+        let node = self.node(node);
+        let (rdev, size) = match &node.kind {
+            NodeKind::Regular { size, .. } => (0, *size),
+            NodeKind::Symlink(target) => (0, target.len() as u64),
+            NodeKind::CharDevice(number) | NodeKind::BlockDevice(number) => (*number, 0),
+            NodeKind::Directory { .. } | NodeKind::Fifo | NodeKind::Socket => (0, 0),
+        };
+        let (seconds, nanoseconds) = node.mtime;
+        Attributes {
+            kind: kind(node),
+            permissions: node.mode,
+            links: node.nlink,
+            uid: node.uid,
+            gid: node.gid,
+            rdev,
+            size,
+            modified: Timestamp { seconds, nanoseconds },
+            changed: self.changed,
+        }
     }
 
-    pub fn inode_number(&self, node: d7y_image::NodeId) -> u64 {
+    pub fn inode_number(&self, node: NodeId) -> u64 {
         self.numbers.of(node)
     }
 
-    pub fn parent(&self, directory: d7y_image::NodeId) -> Option<d7y_image::NodeId> {
+    pub fn parent(&self, directory: NodeId) -> Option<NodeId> {
         self.parents.get(&directory).copied()
     }
 }
@@ -55,10 +71,6 @@ impl std::ops::Deref for ServedTree {
     fn deref(&self) -> &Tree {
         &self.tree
     }
-}
-
-pub fn node_id(id: MountId, node: d7y_image::NodeId) -> NodeId {
-    NodeId(u64::from(id.0) << 32 | u64::from(node.0))
 }
 
 pub fn kind(node: &Node) -> FileKind {
@@ -73,60 +85,34 @@ pub fn kind(node: &Node) -> FileKind {
     }
 }
 
-fn attributes(node: &Node, changed: Option<Timestamp>) -> Attributes {
-    let (rdev, size) = match &node.kind {
-        NodeKind::Regular { size, .. } => (0, *size),
-        NodeKind::Symlink(target) => (0, target.len() as u64),
-        NodeKind::CharDevice(number) | NodeKind::BlockDevice(number) => (*number, 0),
-        NodeKind::Directory { .. } | NodeKind::Fifo | NodeKind::Socket => (0, 0),
-    };
-    let (seconds, nanoseconds) = node.mtime;
-    Attributes {
-        kind: kind(node),
-        permissions: node.mode,
-        links: node.nlink,
-        uid: node.uid,
-        gid: node.gid,
-        rdev,
-        size,
-        modified: Timestamp { seconds, nanoseconds },
-        changed,
-    }
-}
-
-/// Where a file's content lies in the layer's device.
-pub fn content(node: &Node) -> Result<ByteRange, Errno> {
-    match node.kind {
-        NodeKind::Regular { device_offset, size } => Ok(ByteRange::new(device_offset, size)),
-        NodeKind::Directory { .. } => Err(Errno::IS_A_DIRECTORY),
-        _ => Err(Errno::INVALID),
-    }
-}
-
-pub fn link_target(node: &Node) -> Result<Vec<u8>, Errno> {
-    match &node.kind {
-        NodeKind::Symlink(target) => Ok(target.clone()),
-        _ => Err(Errno::INVALID),
-    }
-}
-
 /// The names of the regular files that hold bytes at these offsets of the device.
 pub fn files_at(tree: &Tree, offsets: &[u64]) -> HashMap<u64, String> {
-    let (mut found, mut directories) = (HashMap::new(), vec![(d7y_image::NodeId::ROOT, Vec::new())]);
-    while let Some((directory, path)) = directories.pop() {
+    let mut found = HashMap::new();
+    for (directory, path) in directories(tree) {
         for (name, id) in tree.children(directory).into_iter().flatten() {
-            let path: Vec<u8> = [path.as_slice(), b"/", name].concat();
-            match tree.node(*id).kind {
-                NodeKind::Directory { .. } => directories.push((*id, path)),
-                NodeKind::Regular { device_offset, size } => {
-                    let inside = |offset: &&u64| (device_offset..device_offset + size).contains(*offset);
-                    for offset in offsets.iter().filter(inside) {
-                        found.insert(*offset, String::from_utf8_lossy(&path).into_owned());
-                    }
-                }
-                _ => {}
+            let NodeKind::Regular { device_offset, size } = tree.node(*id).kind else { continue };
+            for offset in
+                offsets.iter().filter(|offset| (device_offset..device_offset + size).contains(*offset))
+            {
+                found.insert(*offset, String::from_utf8_lossy(&join(&path, name)).into_owned());
             }
         }
     }
     found
+}
+
+/// All directories with their paths, parents before children. The root's path is empty, and the others begin with a slash.
+pub fn directories(tree: &Tree) -> impl Iterator<Item = (NodeId, Vec<u8>)> {
+    let mut open = vec![(NodeId::ROOT, Vec::new())];
+    std::iter::from_fn(move || {
+        let (directory, path) = open.pop()?;
+        let children = tree.children(directory).into_iter().flatten();
+        let below = children.filter(|(_, child)| tree.node(**child).is_directory());
+        open.extend(below.map(|(name, child)| (*child, join(&path, name))));
+        Some((directory, path))
+    })
+}
+
+fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
+    [directory, b"/", name].concat()
 }

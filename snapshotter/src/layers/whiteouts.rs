@@ -15,6 +15,8 @@ use d7y_image::{NodeId, Tree};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 use rustix::io::Errno;
 
+use crate::layers::tree::directories;
+
 /// The directory hides what the layers below it have there.
 const OPAQUE: &str = "trusted.overlay.opaque";
 const OPAQUE_VALUE: u8 = b'y';
@@ -25,12 +27,21 @@ const REDIRECT: &str = "trusted.overlay.redirect";
 ///
 /// `lowers` are the unpacked or mounted layers below, the nearest first, down to one whose root is opaque.
 pub fn drop_idle_whiteouts(tree: &mut Tree, lowers: &[PathBuf]) -> io::Result<bool> {
+    let is_whiteout = |id: NodeId| tree.node(id).is_whiteout();
+    if !(0..tree.node_count()).any(|n| is_whiteout(NodeId(n as u32))) {
+        return Ok(false);
+    }
     let mut idle = Vec::new();
-    for (directory, path) in directories_with_whiteouts(tree) {
-        let Some(below) = merged_below(tree, &path, lowers)? else { continue };
-        for (name, child) in tree.children(directory).into_iter().flatten() {
-            if tree.node(*child).is_whiteout() && !shows(&below, name)? {
-                idle.push((directory, name.to_vec()));
+    for (directory, path) in directories(tree) {
+        let children = tree.children(directory).into_iter().flatten();
+        let whiteouts: Vec<_> = children.filter(|(_, child)| is_whiteout(**child)).collect();
+        if !whiteouts.is_empty()
+            && let Some(below) = merged_below(tree, &path, lowers)?
+        {
+            for (name, _) in whiteouts {
+                if !shows(&below, name)? {
+                    idle.push((directory, name.to_vec()));
+                }
             }
         }
     }
@@ -38,30 +49,6 @@ pub fn drop_idle_whiteouts(tree: &mut Tree, lowers: &[PathBuf]) -> io::Result<bo
         tree.remove(*directory, name);
     }
     Ok(!idle.is_empty())
-}
-
-/// Paths without a leading slash; the root's is empty.
-fn directories_with_whiteouts(tree: &Tree) -> Vec<(NodeId, Vec<u8>)> {
-    let has_any = (0..tree.node_count()).any(|n| tree.node(NodeId(n as u32)).is_whiteout());
-    let (mut found, mut open) = (Vec::new(), Vec::new());
-    if has_any {
-        open.push((NodeId::ROOT, Vec::new()));
-    }
-    while let Some((directory, path)) = open.pop() {
-        let mut has_whiteout = false;
-        for (name, child) in tree.children(directory).into_iter().flatten() {
-            let node = tree.node(*child);
-            has_whiteout |= node.is_whiteout();
-            if node.is_directory() {
-                let below = if path.is_empty() { name.to_vec() } else { [path.as_slice(), name].join(&b'/') };
-                open.push((*child, below));
-            }
-        }
-        if has_whiteout {
-            found.push((directory, path));
-        }
-    }
-    found
 }
 
 /// The directories of the layers below that overlayfs merges into the one at this path, the nearest first. None where

@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use d7y_types::Sha256Digest;
-use sha2::{Digest, Sha256};
 
 use crate::meta::snapshot::{Snapshot, SnapshotId};
 
@@ -89,7 +88,7 @@ impl Copies {
     fn read(&self, id: SnapshotId, revision: u32) -> Option<Snapshot> {
         let text = fs::read_to_string(self.path(id, revision)).ok()?;
         let (digest, row) = text.split_once('\n')?;
-        if digest != digest_of(row.as_bytes()) {
+        if digest != Sha256Digest::of(row.as_bytes()).to_string() {
             return None;
         }
         serde_json::from_str(row).ok().filter(|row: &Snapshot| row.id == id && row.revision == revision)
@@ -98,7 +97,7 @@ impl Copies {
     /// What cannot be written now is written at the next start.
     fn write(&self, row: &Snapshot) {
         let encoded = serde_json::to_string(row).expect("a row is plain data");
-        let text = format!("{}\n{encoded}", digest_of(encoded.as_bytes()));
+        let text = format!("{}\n{encoded}", Sha256Digest::of(encoded.as_bytes()));
         if let Err(error) = fs::write(self.path(row.id, row.revision), text) {
             tracing::debug!(%error, snapshot = row.name, "failed to write the backup copy of a row of the snapshot database");
         }
@@ -111,8 +110,4 @@ impl Copies {
     fn path(&self, id: SnapshotId, revision: u32) -> PathBuf {
         self.directory.join(format!("{id}.{revision}"))
     }
-}
-
-fn digest_of(row: &[u8]) -> String {
-    Sha256Digest(Sha256::digest(row).into()).to_string()
 }

@@ -26,7 +26,7 @@ pub enum MetaError {
     #[error("an operation on the snapshot database failed")]
     Database(#[source] redb::Error),
     #[error("a row of the snapshot database is malformed")]
-    Row(#[source] serde_json::Error),
+    Row(#[from] serde_json::Error),
     #[error("the snapshot database is damaged")]
     Damaged,
     #[error("the backup copies of the snapshot database's rows cannot be read")]
@@ -44,9 +44,3 @@ macro_rules! database_errors {
 }
 
 database_errors!(DatabaseError, TransactionError, TableError, StorageError, CommitError);
-
-impl From<serde_json::Error> for MetaError {
-    fn from(error: serde_json::Error) -> Self {
-        Self::Row(error)
-    }
-}

@@ -4,9 +4,6 @@
 //! separated by dots and may be quoted (`labels."containerd.io/snapshot.ref"`). Commas mean AND; several filters
 //! mean OR; no filter matches everything.
 
-use std::iter::Peekable;
-use std::str::CharIndices;
-
 use regex::Regex;
 
 use crate::meta::Snapshot;
@@ -44,15 +41,10 @@ impl Filters {
     pub fn parse<S: AsRef<str>>(filters: &[S]) -> Result<Self, FilterError> {
         let parse = |filter: &S| {
             let text = filter.as_ref();
-            Parser::new(text)
-                .filter()
-                .map_err(|problem| FilterError { filter: text.chars().take(256).collect(), problem })
+            let refuse = |problem| FilterError { filter: text.chars().take(256).collect(), problem };
+            Parser(text).filter().map_err(refuse)
         };
         filters.iter().map(parse).collect::<Result<_, _>>().map(Self)
-    }
-
-    pub fn match_all(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// The parent that every match has, if the filters name one.
@@ -65,7 +57,7 @@ impl Filters {
     }
 
     pub fn matches(&self, snapshot: &Snapshot) -> bool {
-        self.match_all() || self.0.iter().any(|all| all.iter().all(|selector| selector.matches(snapshot)))
+        self.0.is_empty() || self.0.iter().any(|all| all.iter().all(|selector| selector.matches(snapshot)))
     }
 }
 
@@ -93,18 +85,12 @@ fn field<'s>(snapshot: &'s Snapshot, path: &[String]) -> Option<&'s str> {
     }
 }
 
-struct Parser<'a> {
-    text: &'a str,
-    at: Peekable<CharIndices<'a>>,
-}
+/// Holds the text that is left.
+struct Parser<'a>(&'a str);
 
 impl<'a> Parser<'a> {
-    fn new(text: &'a str) -> Self {
-        Self { text, at: text.char_indices().peekable() }
-    }
-
     fn filter(mut self) -> Result<Vec<Selector>, String> {
-        if self.text.len() > MAX_FILTER_BYTES {
+        if self.0.len() > MAX_FILTER_BYTES {
             return Err(format!("longer than {MAX_FILTER_BYTES} bytes"));
         }
         let mut all = Vec::new();
@@ -187,23 +173,17 @@ impl<'a> Parser<'a> {
     }
 
     fn take_while(&mut self, accept: impl Fn(char) -> bool) -> &'a str {
-        let start = self.position();
-        while self.peek().is_some_and(&accept) {
-            self.next();
-        }
-        &self.text[start..self.position()]
+        let (taken, rest) = self.0.split_at(self.0.find(|c| !accept(c)).unwrap_or(self.0.len()));
+        self.0 = rest;
+        taken
     }
 
-    fn position(&mut self) -> usize {
-        self.at.peek().map_or(self.text.len(), |(at, _)| *at)
-    }
-
-    fn peek(&mut self) -> Option<char> {
-        self.at.peek().map(|(_, c)| *c)
+    fn peek(&self) -> Option<char> {
+        self.0.chars().next()
     }
 
     fn next(&mut self) -> Option<char> {
-        self.at.next().map(|(_, c)| c)
+        self.peek().inspect(|c| self.0 = &self.0[c.len_utf8()..])
     }
 }
 

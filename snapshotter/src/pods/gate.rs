@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_peer_client::{LinkState, LocalClient, digest_from_wire};
+use d7y_peer_client::{LinkState, digest_from_wire};
 use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::runtime_service_client::RuntimeServiceClient;
 use d7y_proto::cri::{ImageRequest, ImageSpec, PodSandbox};
@@ -17,8 +17,9 @@ use tonic::transport::Channel;
 
 use super::rule::{Decision, Rule};
 use crate::agent::{self, COMPLETE_IMAGES, Needs, Request};
-use crate::layers::starts::{Starts, Step, What};
-use crate::meta::{Filters, Store, visible};
+use crate::layers::starts::{Step, What};
+use crate::meta::{Filters, visible};
+use crate::parts::Parts;
 use crate::status::chain;
 
 /// The kubelet gives each pod this annotation, with the time in nanoseconds at which it saw the pod. Its other calls have none.
@@ -32,10 +33,8 @@ const MAX_PASSED: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero"
 
 #[derive(Clone)]
 pub struct Gate {
+    parts: Arc<Parts>,
     containerd: Channel,
-    peer: LocalClient,
-    store: Arc<Store>,
-    starts: Arc<Starts>,
     /// The pods that may start. The kubelet asks again after a pull, and for each restart of a container.
     passed: Arc<Mutex<LruCache<PodImage, ()>>>,
 }
@@ -57,8 +56,8 @@ pub enum Incomplete {
 }
 
 impl Gate {
-    pub fn new(containerd: Channel, peer: LocalClient, store: Arc<Store>, starts: Arc<Starts>) -> Self {
-        Self { containerd, peer, store, starts, passed: Arc::new(Mutex::new(LruCache::new(MAX_PASSED))) }
+    pub fn new(containerd: Channel, parts: Arc<Parts>) -> Self {
+        Self { parts, containerd, passed: Arc::new(Mutex::new(LruCache::new(MAX_PASSED))) }
     }
 
     /// Returns when the pod of `spec` may start from its image, or after `limit`.
@@ -76,7 +75,7 @@ impl Gate {
                 self.download(FetchImage { completes: needs.complete_images, ..wanted }, needs, limit).await;
             if let Some(manifest) = digest_from_wire(&key.1).ok().filter(|_| began.elapsed() >= STEP) {
                 let step = Step { what: What::Download, layer: None, began, took: began.elapsed() };
-                self.starts.pulling(manifest, step);
+                self.parts.starts.pulling(manifest, step);
             }
             // A lazy container's data may be cached, so no fault keeps it from starting.
             waited.or_else(|error| if needs.complete_images { Err(error) } else { Ok(()) })?;
@@ -105,10 +104,10 @@ impl Gate {
     }
 
     async fn fetch(&self, wanted: FetchImage) -> Result<MissingBytes, Incomplete> {
-        if *self.peer.link().borrow() == LinkState::Down {
+        if *self.parts.peer.link().borrow() == LinkState::Down {
             return Err(Incomplete::Stuck("d7y-peer does not run".into()));
         }
-        self.peer.fetch_image(wanted).await.map_err(|error| Incomplete::Stuck(chain(&error)))
+        self.parts.peer.fetch_image(wanted).await.map_err(|error| Incomplete::Stuck(chain(&error)))
     }
 
     /// `None` if containerd lacks the image, or has unpacked all of it.
@@ -119,10 +118,10 @@ impl Gate {
         let info: serde_json::Value = serde_json::from_str(status.info.get("info")?).ok()?;
         let chain_id = info["chainID"].as_str().filter(|id| !id.is_empty())?;
         // A layer that containerd has unpacked, or one above such a layer, has more in its name than the chain id.
-        let rows = self.store.chain(chain_id).ok().or_else(|| {
-            let all = self.store.list(&Filters::default());
+        let rows = self.parts.store.chain(chain_id).ok().or_else(|| {
+            let all = self.parts.store.list(&Filters::default());
             let is_top = |name: &str| name.ends_with(chain_id) || name.starts_with(chain_id);
-            self.store.chain(&all.iter().find(|row| is_top(&row.name))?.name).ok()
+            self.parts.store.chain(&all.iter().find(|row| is_top(&row.name))?.name).ok()
         })?;
         let mut remotes: Vec<_> = visible(&rows).iter().filter_map(|row| row.remote.as_ref()).collect();
         remotes.retain(|remote| remote.layer.format != Format::NydusBlob);

@@ -13,8 +13,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_chassis::Tasks;
-use d7y_peer_client::LocalClient;
 use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::{
     AuthConfig, ImageFsInfoResponse, ImageRequest, ImageSpec, ImageStatusResponse, PullImageRequest,
@@ -36,7 +34,7 @@ use super::gate::{Gate, Incomplete, SEEN};
 use super::outage::KeptImages;
 use super::withheld::Withheld;
 use crate::container::denied::Denied;
-use crate::meta::{Filters, Store};
+use crate::meta::Filters;
 use crate::parts::Parts;
 use crate::resolve::containerd;
 
@@ -59,24 +57,21 @@ const PREFIX_BYTES: usize = 5;
 
 #[derive(Clone)]
 pub struct ImageService {
+    parts: Arc<Parts>,
     containerd: Channel,
-    peer: LocalClient,
     denied: Arc<Denied>,
-    store: Arc<Store>,
     gate: Gate,
     withheld: Arc<Withheld>,
     kept: Arc<KeptImages>,
-    tasks: Tasks,
 }
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
-    pub fn new(socket: PathBuf, parts: &Parts<'_>, denied: Arc<Denied>) -> Self {
-        let Parts { config, peer, store, starts, tasks, .. } = parts.clone();
-        let kept = Arc::new(KeptImages::new(socket.clone(), peer.clone()));
-        let (containerd, withheld) = (containerd(socket), Arc::new(Withheld::open(&config.root_directory)));
-        let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store), starts);
-        Self { containerd, peer, denied, store, gate, withheld, kept, tasks }
+    pub fn new(socket: PathBuf, parts: &Arc<Parts>, denied: Arc<Denied>) -> Self {
+        let kept = Arc::new(KeptImages::new(socket.clone(), parts.peer.clone()));
+        let (containerd, withheld) = (containerd(socket), Withheld::open(&parts.config.root_directory));
+        let gate = Gate::new(containerd.clone(), Arc::clone(parts));
+        Self { parts: Arc::clone(parts), containerd, denied, gate, withheld: Arc::new(withheld), kept }
     }
 
     async fn answer(self, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -136,7 +131,7 @@ impl ImageService {
 
     fn keep(&self, image: String, id: Sha256Digest, login: Option<PutLogin>) {
         let kept = Arc::clone(&self.kept);
-        self.tasks.background("keep an image's documents", async move {
+        self.parts.tasks.background("keep an image's documents", async move {
             if let Err(error) = kept.keep(&image, id, login).await {
                 tracing::warn!(image, "failed to keep the image's manifest for a registry outage: {error:#}");
             }
@@ -207,8 +202,8 @@ impl ImageService {
 
     /// containerd asks for a layer's usage once, when little of it has arrived, and never hears of preheated data or files.
     async fn add_store(&self, response: Response<Body>) -> Result<Response<Body>, Status> {
-        let Ok(peer) = self.peer.status(PEER_DEADLINE).await else { return Ok(response) };
-        let rows = self.store.list(&Filters::default());
+        let Ok(peer) = self.parts.peer.status(PEER_DEADLINE).await else { return Ok(response) };
+        let rows = self.parts.store.list(&Filters::default());
         let unpacked = rows.iter().filter(|row| row.remote.is_none()).filter_map(|row| row.usage.as_ref());
         let used_bytes = peer.store_bytes + unpacked.map(|usage| usage.bytes).sum::<u64>();
         map_message(response, |body| with_usage_of_at_least(body, used_bytes)).await
@@ -217,7 +212,7 @@ impl ImageService {
     async fn note_login(&self, pull: &Bytes) {
         let Some(login) = login_of(pull) else { return };
         let image = login.image.clone();
-        if let Err(error) = self.peer.put_login(login, PEER_DEADLINE).await {
+        if let Err(error) = self.parts.peer.put_login(login, PEER_DEADLINE).await {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(image, error, "failed to pass the image's registry credentials to the peer");
         }

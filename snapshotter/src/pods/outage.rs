@@ -14,8 +14,7 @@ use containerd_client::services::v1::images_client::ImagesClient;
 use containerd_client::services::v1::snapshots::PrepareSnapshotRequest;
 use containerd_client::services::v1::snapshots::snapshots_client::SnapshotsClient;
 use containerd_client::services::v1::{
-    CreateImageRequest, GetImageRequest, Image, Info, UpdateImageRequest, UpdateRequest, WriteAction,
-    WriteContentRequest,
+    CreateImageRequest, GetImageRequest, Image, UpdateImageRequest, WriteAction, WriteContentRequest,
 };
 use containerd_client::types::Descriptor;
 use d7y_peer_client::LocalClient;
@@ -23,15 +22,13 @@ use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::{ImageRequest, ImageSpec};
 use d7y_proto::local::{KeepImage, PutLogin, RecalledImage};
 use d7y_types::{Sha256Digest, registry_host};
-use prost_types::FieldMask;
 use tonic::Code;
-use tonic::transport::Channel;
 
 use crate::containerd::differ::{Differ, Lease};
 use crate::images::blobs::LAYER_LABEL;
 use crate::resolve::{
     CONFIG_LABEL, CRI_MANIFEST, CRI_REFERENCE, ContainerdContent, Content, MANIFEST_LABEL,
-    MAX_DOCUMENT_BYTES, SNAPSHOT_REF, SNAPSHOTTER, SOURCE_LABEL, UNPACKED_LABEL, chained_layers, containerd,
+    MAX_DOCUMENT_BYTES, SNAPSHOT_REF, SNAPSHOTTER, SOURCE_LABEL, UNPACKED_LABEL, chained_layers,
     in_namespace, split_reference,
 };
 
@@ -45,7 +42,6 @@ const LISTING_POLLS: u32 = 200;
 const LISTING_PAUSE: Duration = Duration::from_millis(50);
 
 pub struct KeptImages {
-    channel: Channel,
     content: ContainerdContent,
     differ: Differ,
     peer: LocalClient,
@@ -54,15 +50,14 @@ pub struct KeptImages {
 impl KeptImages {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: PathBuf, peer: LocalClient) -> Self {
-        let (content, differ) = (ContainerdContent::new(socket.clone()), Differ::new(socket.clone()));
-        Self { channel: containerd(socket), content, differ, peer }
+        Self { content: ContainerdContent::new(socket.clone()), differ: Differ::new(socket), peer }
     }
 
     /// Passes the documents of a pulled image to the peer. `id` is the digest of its config.
     pub async fn keep(&self, image: &str, id: Sha256Digest, login: Option<PutLogin>) -> Result<()> {
         let image = full_name(image).context("the image's name is malformed")?;
         let request = in_namespace(NAMESPACE, GetImageRequest { name: image.clone() })?;
-        let found = ImagesClient::new(self.channel.clone()).get(request).await?.into_inner().image;
+        let found = ImagesClient::new(self.differ.channel()).get(request).await?.into_inner().image;
         let root: Sha256Digest = found.and_then(|it| it.target).unwrap_or_default().digest.parse()?;
         let (mut open, mut documents) = (vec![root], Vec::new());
         for _ in 0..MAX_ENTRIES {
@@ -92,7 +87,7 @@ impl KeptImages {
         created?;
         for _ in 0..LISTING_POLLS {
             let image = Some(ImageSpec { image: name.clone(), ..ImageSpec::default() });
-            let mut cri = ImageServiceClient::new(self.channel.clone());
+            let mut cri = ImageServiceClient::new(self.differ.channel());
             let status = cri.image_status(ImageRequest { image, verbose: false }).await?.into_inner();
             if status.image.is_some_and(|image| image.id == id.to_string()) {
                 return Ok(id);
@@ -141,7 +136,7 @@ impl KeptImages {
             annotations: HashMap::new(),
         };
         let image = Some(Image { name: name.to_owned(), target: Some(target), ..Image::default() });
-        let mut images = ImagesClient::new(self.channel.clone());
+        let mut images = ImagesClient::new(self.differ.channel());
         let create = lease.request(CreateImageRequest { image: image.clone(), ..Default::default() })?;
         match images.create(create).await {
             Err(status) if status.code() == Code::AlreadyExists => {
@@ -169,7 +164,7 @@ impl KeptImages {
             ]);
             let (snapshotter, key) = (SNAPSHOTTER.to_owned(), format!("extract-{} {chain_id}", lease.id));
             let request = lease.request(PrepareSnapshotRequest { snapshotter, key, parent, labels })?;
-            match SnapshotsClient::new(self.channel.clone()).prepare(request).await {
+            match SnapshotsClient::new(self.differ.channel()).prepare(request).await {
                 Err(status) if status.code() == Code::AlreadyExists => parent = chain_id.to_string(),
                 Err(status) => return Err(status.into()),
                 Ok(_) => bail!("no peer supplies layer {digest}, or this node has no proof of access to it"),
@@ -180,7 +175,7 @@ impl KeptImages {
 
     /// Puts a document into the content store unless it is there, and sets these labels.
     async fn write(&self, lease: &Lease<'_>, document: &[u8], labels: HashMap<String, String>) -> Result<()> {
-        let (digest, mut content) = (Sha256Digest::of(document), ContentClient::new(self.channel.clone()));
+        let (digest, mut content) = (Sha256Digest::of(document), ContentClient::new(self.differ.channel()));
         let message = WriteContentRequest {
             action: WriteAction::Commit.into(),
             r#ref: format!("{}-{digest}", lease.id),
@@ -194,11 +189,7 @@ impl KeptImages {
             Err(status) => Err(status),
         };
         written.or_else(|status| if status.code() == Code::AlreadyExists { Ok(()) } else { Err(status) })?;
-        let update_mask =
-            Some(FieldMask { paths: labels.keys().map(|key| format!("labels.{key}")).collect() });
-        let info = Some(Info { digest: digest.to_string(), labels, ..Info::default() });
-        content.update(lease.request(UpdateRequest { info, update_mask })?).await?;
-        Ok(())
+        Ok(self.differ.label(lease, digest, labels).await?)
     }
 }
 

@@ -1,11 +1,9 @@
 //! Starts the prefetch into the page cache for a container, with the access trace that the peer has for its image.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::OnEnd;
 use d7y_types::Sha256Digest;
 use tokio::sync::oneshot;
 
@@ -25,7 +23,7 @@ const STAYS_CACHED: Duration = Duration::from_secs(2);
 impl Prefetcher {
     /// `lowers` are the mounts on which the container stands. The prefetch ends when its snapshot is removed.
     pub fn warm_page_cache(self: &Arc<Self>, container: Arc<Snapshot>, lowers: Vec<PathBuf>) {
-        let Ok(chain) = self.store.parents(&container.parent) else { return };
+        let Ok(chain) = self.parts.store.parents(&container.parent) else { return };
         let Some(manifest) = as_mounted(&chain).into_iter().flatten().next().map(|top| top.manifest) else {
             return;
         };
@@ -33,12 +31,10 @@ impl Prefetcher {
         if warming.len() >= MAX_AT_ONCE || !warming.insert(manifest) {
             return;
         }
-        let (this, stopping) = (Arc::clone(self), self.tasks.shutdown().stopping());
-        self.tasks.spawn("page cache", OnEnd::Expected, async move {
-            let layers = this.snapshots.chain_layers(&chain);
-            stopping.run_until_cancelled(this.warm(container, manifest, layers, lowers)).await;
+        let this = Arc::clone(self);
+        self.parts.tasks.background("page cache", async move {
+            this.warm(container, manifest, this.parts.snapshots.chain_layers(&chain), lowers).await;
             this.warming.lock().remove(&manifest);
-            Ok::<_, Infallible>(())
         });
     }
 
@@ -49,16 +45,15 @@ impl Prefetcher {
         chain: Vec<ChainLayer>,
         lowers: Vec<PathBuf>,
     ) {
-        // An older peer does not know the request.
-        let Ok(trace) = self.peer.trace(manifest, TRACE_DEADLINE).await else { return };
-        self.starting.expect(manifest, Duration::from_millis(trace.start_ms.into()));
+        let Ok(trace) = self.parts.peer.trace(manifest, TRACE_DEADLINE).await else { return };
+        self.parts.starting.expect(manifest, Duration::from_millis(trace.start_ms.into()));
         if trace.runs.iter().map(|run| u64::from(run.chunks)).sum::<u64>() < MIN_CHUNKS {
             return;
         }
-        let has_fuse_files = lowers.iter().any(|lower| lower.starts_with(self.place.fuse()));
-        let upper = has_fuse_files.then(|| self.place.upper(container.id));
+        let has_fuse_files = lowers.iter().any(|lower| lower.starts_with(self.parts.place.fuse()));
+        let upper = has_fuse_files.then(|| self.parts.place.upper(container.id));
         let (layers, store, (done, ended)) =
-            (Arc::clone(&self.layers), Arc::downgrade(&self.store), oneshot::channel());
+            (Arc::clone(&self.parts.layers), Arc::downgrade(&self.parts.store), oneshot::channel());
         let work = move || {
             let mounted = layers.read_exactly(&chain, &lowers);
             drop(layers);

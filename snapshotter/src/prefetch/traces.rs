@@ -1,10 +1,8 @@
 //! Records which chunks a starting container reads, and sends that access trace to the peer.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::OnEnd;
 use d7y_proto::local::RecordTrace;
 use d7y_types::LayerRef;
 use tokio::time::Instant;
@@ -12,6 +10,7 @@ use tokio::time::Instant;
 use super::Prefetcher;
 use crate::keys::{is_container, without_docker_init};
 use crate::layers::Backing;
+use crate::layers::announce::Announced;
 use crate::meta::{RemoteLayer, Snapshot, visible};
 
 /// A start that touches nothing new for this long is handed to the peer, so that the next node need not wait for the
@@ -27,11 +26,11 @@ impl Prefetcher {
     /// to be recorded goes without them.
     pub async fn backing(&self, chain: &[Arc<Snapshot>]) -> Backing {
         let Some((top, layers)) = image_of(chain) else { return Backing::Direct };
-        if self.trace_window.is_zero() || self.recorder.is_done(top.manifest) {
+        if self.parts.config.trace.window.get().is_zero() || self.parts.recorder.is_done(top.manifest) {
             return Backing::Direct;
         }
-        match self.announcer.announce(top.manifest, &top.reference, &layers, None).await {
-            Ok(announced) if announced.has_trace => Backing::Direct,
+        match self.parts.announcer.announce(top.manifest, &top.reference, &layers, None).await {
+            Ok(Announced { has_trace: true }) => Backing::Direct,
             _ => Backing::Served,
         }
     }
@@ -39,34 +38,32 @@ impl Prefetcher {
     /// Notes that a container on this chain is about to run. `chain` has the topmost layer first.
     pub fn note_container(&self, chain: &[Arc<Snapshot>]) {
         if let Some((top, layers)) = image_of(chain) {
-            self.starting.note_container(top.manifest, layers.iter().map(LayerRef::task).collect());
+            self.parts.starting.note_container(top.manifest, layers.iter().map(LayerRef::task).collect());
         }
     }
 
     /// Records, in the background, what the container that starts now touches. The peer adds it to the image's trace.
     pub fn trace_start(self: &Arc<Self>, key: &str, parent: &str) {
-        let Ok(chain) = self.store.parents(parent) else { return };
+        let Ok(chain) = self.parts.store.parents(parent) else { return };
         if !is_container(key) {
             return;
         }
         let Some((top, layers)) = image_of(&chain) else { return };
         // Before the container's first read.
         let digests = layers.iter().map(|layer| layer.task());
-        if self.trace_window.is_zero() || !self.recorder.begin(top.manifest, digests) {
+        if self.parts.config.trace.window.get().is_zero() || !self.parts.recorder.begin(top.manifest, digests)
+        {
             return;
         }
-        let (this, stopping, key) = (Arc::clone(self), self.tasks.shutdown().stopping(), key.to_owned());
-        self.tasks.spawn("access trace", OnEnd::Expected, async move {
-            stopping.run_until_cancelled(this.trace(&key, top, layers)).await;
-            Ok::<_, Infallible>(())
-        });
+        let (this, key) = (Arc::clone(self), key.to_owned());
+        self.parts.tasks.background("access trace", async move { this.trace(&key, top, layers).await });
     }
 
     async fn trace(&self, key: &str, top: RemoteLayer, layers: Vec<LayerRef>) {
-        let announced = self.announcer.announce(top.manifest, &top.reference, &layers, None).await;
+        let announced = self.parts.announcer.announce(top.manifest, &top.reference, &layers, None).await;
         let handed_over = if announced.is_ok() { self.watch_start(key, &top).await } else { u64::MAX };
-        let touched = self.recorder.touched(top.manifest);
-        if let Some(trace) = self.recorder.end(top.manifest).filter(|_| touched > handed_over) {
+        let touched = self.parts.recorder.touched(top.manifest);
+        if let Some(trace) = self.parts.recorder.end(top.manifest).filter(|_| touched > handed_over) {
             self.hand_over(trace, &top).await;
         }
     }
@@ -74,17 +71,19 @@ impl Prefetcher {
     /// Hands the recording over as it grows, until the container is gone or the window ends. A server that loads its weights reads
     /// more of its image after a pause. Returns the number of chunks that the peer has been told of.
     async fn watch_start(&self, key: &str, top: &RemoteLayer) -> u64 {
-        let (end, mut due) = (Instant::now() + self.trace_window, Instant::now() + TRACE_EVERY);
+        let (end, mut due) =
+            (Instant::now() + self.parts.config.trace.window.get(), Instant::now() + TRACE_EVERY);
         let (mut before, mut handed_over) = (0, 0);
-        while Instant::now() < end && self.store.get(key).is_ok() {
+        while Instant::now() < end && self.parts.store.get(key).is_ok() {
             tokio::time::sleep(TRACE_QUIET).await;
-            let touched = self.recorder.touched(top.manifest);
+            let touched = self.parts.recorder.touched(top.manifest);
             let has_paused = std::mem::replace(&mut before, touched) == touched;
             if !has_paused && Instant::now() < due {
                 continue;
             }
             due = Instant::now() + TRACE_EVERY;
-            if let Some(trace) = (touched > handed_over).then(|| self.recorder.so_far(top.manifest)).flatten()
+            if let Some(trace) =
+                (touched > handed_over).then(|| self.parts.recorder.so_far(top.manifest)).flatten()
             {
                 self.hand_over(trace, top).await;
                 handed_over = touched;
@@ -94,7 +93,7 @@ impl Prefetcher {
     }
 
     async fn hand_over(&self, trace: RecordTrace, top: &RemoteLayer) {
-        if let Err(error) = self.peer.record_trace(trace, TRACE_DEADLINE).await {
+        if let Err(error) = self.parts.peer.record_trace(trace, TRACE_DEADLINE).await {
             let cause = &error as &dyn std::error::Error;
             tracing::info!(
                 image = top.reference,

@@ -15,17 +15,8 @@ const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(256).expect("it is not ze
 const UNSUPPLIED_STANDS: Duration = Duration::from_secs(60);
 
 /// What is known of the pulls of images: clients ask for the layers of one from the bottom to the top.
-pub struct Pulls(Mutex<LruCache<Sha256Digest, Pull>>);
-
-#[derive(Debug, Clone, Copy)]
-struct Pull {
-    began: Instant,
-    /// The layer that was asked for last.
-    position: usize,
-    left: Option<PrepareOutcome>,
-    hopeless: bool,
-    refused: usize,
-}
+/// Each pull has the position of the layer that was asked for last.
+pub struct Pulls(Mutex<LruCache<Sha256Digest, (Pulling, usize)>>);
 
 /// How far the pull is that a layer belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,27 +41,28 @@ impl Pulls {
     pub fn asked(&self, manifest: Sha256Digest, position: usize, now: Instant) -> Pulling {
         let mut pulls = self.0.lock();
         let last = pulls.get(&manifest).copied();
-        let hopeless = last.is_some_and(|last| {
+        let hopeless = last.is_some_and(|(last, _)| {
             let fresh = now.saturating_duration_since(last.began) < UNSUPPLIED_STANDS;
             last.left == Some(PrepareOutcome::Unsupplied) && fresh
         });
-        let before = last.filter(|pull| pull.position < position);
-        let new = Pull { began: now, position, left: None, hopeless, refused: 0 };
-        let pull = Pull { position, ..before.unwrap_or(new) };
-        pulls.put(manifest, pull);
-        Pulling { began: pull.began, left: pull.left, hopeless: pull.hopeless, refused: pull.refused }
+        let pull = match last {
+            Some((pull, below)) if below < position => pull,
+            _ => Pulling { began: now, left: None, hopeless, refused: 0 },
+        };
+        pulls.put(manifest, (pull, position));
+        pull
     }
 
     /// So many of the image's sources have refused it by now.
     pub fn refused(&self, manifest: Sha256Digest, sources: usize) {
-        if let Some(pull) = self.0.lock().get_mut(&manifest) {
+        if let Some((pull, _)) = self.0.lock().get_mut(&manifest) {
             pull.refused = sources;
         }
     }
 
     /// The layer that was asked for last is left to containerd.
     pub fn left(&self, manifest: Sha256Digest, outcome: PrepareOutcome) {
-        if let Some(pull) = self.0.lock().get_mut(&manifest) {
+        if let Some((pull, _)) = self.0.lock().get_mut(&manifest) {
             pull.left = Some(outcome);
         }
     }

@@ -7,7 +7,7 @@ mod history;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_client::ClientError;
 use d7y_proto::local::Reason;
 use d7y_types::{Format, LayerRef, Sha256Digest};
 use futures_util::future::OptionFuture;
@@ -16,15 +16,13 @@ use self::history::{Pulling, Pulls};
 use crate::error::{SnapshotError, blocking};
 use crate::images::Images;
 use crate::images::blobs::LinkedBlobs;
-use crate::layers::announce::Announcer;
-use crate::layers::starting::Starting;
-use crate::layers::starts::{Starts, Step, What};
-use crate::meta::{Chained, MetaError, NewSnapshot, RemoteLayer, Snapshot, Store};
-use crate::metrics::{Metrics, PrepareOutcome};
+use crate::layers::starts::{Step, What};
+use crate::meta::{Chained, MetaError, NewSnapshot, RemoteLayer, Snapshot};
+use crate::metrics::PrepareOutcome;
 use crate::parts::Parts;
 use crate::report::Reporter;
 use crate::report::left::LeftView;
-use crate::resolve::{Hints, Image, Resolver, Unresolved, namespace_of};
+use crate::resolve::{Hints, Image, Unresolved, namespace_of};
 use crate::status::chain;
 
 /// How long containerd's content store may take to tell whose layer it is.
@@ -94,43 +92,21 @@ pub enum Unpacker {
 }
 
 pub struct Puller {
-    store: Arc<Store>,
-    peer: LocalClient,
-    resolver: Option<Arc<Resolver>>,
-    announcer: Arc<Announcer>,
+    parts: Arc<Parts>,
     images: Arc<Images>,
     linked_blobs: Option<Arc<LinkedBlobs>>,
     reporter: Arc<Reporter>,
-    starts: Arc<Starts>,
-    starting: Arc<Starting>,
-    metrics: Metrics,
-    prepare_wait: Duration,
     pulls: Pulls,
 }
 
 impl Puller {
     pub fn new(
-        parts: &Parts<'_>,
+        parts: &Arc<Parts>,
         images: Arc<Images>,
         reporter: Arc<Reporter>,
         linked_blobs: Option<Arc<LinkedBlobs>>,
     ) -> Self {
-        let Parts { config, store, peer, resolver, announcer, starts, starting, metrics, .. } = parts.clone();
-        let (prepare_wait, pulls) = (config.prepare_wait.get(), Pulls::default());
-        Self {
-            store,
-            peer,
-            resolver,
-            announcer,
-            images,
-            linked_blobs,
-            reporter,
-            starts,
-            starting,
-            metrics,
-            prepare_wait,
-            pulls,
-        }
+        Self { parts: Arc::clone(parts), images, linked_blobs, reporter, pulls: Pulls::default() }
     }
 
     /// Makes an image's layer lazy if the peer can supply it.
@@ -141,12 +117,12 @@ impl Puller {
     ) -> Result<Unpacker, SnapshotError> {
         match self.prepare_lazily(new, hints).await {
             Ok(snapshot) => {
-                self.metrics.prepared(PrepareOutcome::Lazy);
+                self.parts.metrics.prepared(PrepareOutcome::Lazy);
                 self.reporter.left().is_lazy(hints.chain_id);
                 Ok(Unpacker::Peer { snapshot })
             }
             Err(NotLazy::Fallback(Fallback { outcome, why })) => {
-                self.metrics.prepared(outcome);
+                self.parts.metrics.prepared(outcome);
                 let (chain_id, reason) = (hints.chain_id, outcome);
                 match why {
                     Why::Local => {
@@ -169,7 +145,7 @@ impl Puller {
 
     /// Returns the name of the layer's snapshot.
     async fn prepare_lazily(self: &Arc<Self>, new: &NewSnapshot, hints: &Hints) -> Result<String, NotLazy> {
-        let parents = self.store.parents(&new.parent).map_err(SnapshotError::from)?;
+        let parents = self.parts.store.parents(&new.parent).map_err(SnapshotError::from)?;
         let began = Instant::now();
         // It would not answer for each layer anew.
         if let Some(outcome @ PrepareOutcome::ContentStore) = self.reporter.left().unknown_below(&new.parent)
@@ -197,7 +173,7 @@ impl Puller {
                 if let (Some(format), Why::Itself(why)) =
                     (format.filter(|format| !format.unpacks()), &fallback.why)
                 {
-                    self.metrics.prepared(fallback.outcome);
+                    self.parts.metrics.prepared(fallback.outcome);
                     return Err(SnapshotError::Foreign(format, why.clone()).into());
                 }
                 if let Some(blobs) =
@@ -253,7 +229,7 @@ impl Puller {
     }
 
     async fn image(&self, key: &str, hints: &Hints, parents: &Chained) -> Result<Image, NotLazy> {
-        let (Some(resolver), Some(namespace)) = (&self.resolver, namespace_of(key)) else {
+        let (Some(resolver), Some(namespace)) = (&self.parts.resolver, namespace_of(key)) else {
             return Err(fallback(PrepareOutcome::UnknownImage, "containerd.socket is not configured"));
         };
         let likely = parents.first().and_then(|row| row.remote.as_ref()).map(|remote| remote.manifest);
@@ -281,7 +257,9 @@ impl Puller {
 
     /// containerd also asks for remote snapshots when a container starts from a preloaded image, which no registry may have.
     async fn is_local(&self, key: &str, image: &Image) -> bool {
-        let (Some(resolver), Some(namespace)) = (&self.resolver, namespace_of(key)) else { return false };
+        let (Some(resolver), Some(namespace)) = (&self.parts.resolver, namespace_of(key)) else {
+            return false;
+        };
         let asked = tokio::time::timeout(RESOLVE_DEADLINE, resolver.is_local(namespace, image));
         matches!(asked.await, Ok(Ok(true)))
     }
@@ -317,13 +295,13 @@ impl Puller {
         }
         // The peer downloads every announced layer, also one that containerd has already unpacked.
         let is_coming = |one: &LayerRef| image.layers[position..].iter().flatten().any(|it| it == one);
-        layers.retain(|one| is_coming(one) || self.store.lazy_layer(one.task()).is_some());
+        layers.retain(|one| is_coming(one) || self.parts.store.lazy_layer(one.task()).is_some());
         let note_pull =
-            || self.starting.note_pull(image.manifest, layers.iter().map(LayerRef::task).collect());
+            || self.parts.starting.note_pull(image.manifest, layers.iter().map(LayerRef::task).collect());
         note_pull();
         let began = Instant::now();
         let announced =
-            self.announcer.announce(image.manifest, &image.reference, &layers, namespace_of(key)).await;
+            self.parts.announcer.announce(image.manifest, &image.reference, &layers, namespace_of(key)).await;
         let announced = announced.map_err(|error| refused(&error))?;
         self.note(image, None, What::Announce { has_trace: announced.has_trace }, began);
         let began = Instant::now();
@@ -346,9 +324,10 @@ impl Puller {
             let began = Instant::now();
             let left =
                 |wait: Duration| (pulling.began + wait).saturating_duration_since(began).max(MIN_LAYER_WAIT);
-            let (index, supply) = (left(self.prepare_wait.min(supply_wait)), left(supply_wait));
+            let (index, supply) =
+                (left(self.parts.config.prepare_wait.get().min(supply_wait)), left(supply_wait));
             let layer = image.sources[number].of(layer);
-            let error = match self.peer.open_if_supplied(&layer, index, supply).await {
+            let error = match self.parts.peer.open_if_supplied(&layer, index, supply).await {
                 Ok(_) => return Ok((layer.clone(), layer.format.proves_diff_id())),
                 Err(ClientError::Refused { reason: Reason::Deadline, .. }) => return Ok((layer, false)),
                 Err(error) => error,
@@ -365,19 +344,19 @@ impl Puller {
 
     fn note(&self, image: &Image, layer: Option<Sha256Digest>, what: What, began: Instant) {
         let step = Step { what, layer, began, took: began.elapsed() };
-        self.starts.pulling(image.manifest, step);
+        self.parts.starts.pulling(image.manifest, step);
     }
 
     /// The same layer may be there already, brought by another namespace; or another layer, whose image claims the same
     /// chain id: the first of them that is proven stays.
     fn store_remote(&self, row: NewSnapshot, remote: RemoteLayer) -> Result<(), SnapshotError> {
         let (name, parent, chain_id) = (row.name.clone(), row.parent.clone(), remote.chain_id);
-        match self.store.create_remote(row, remote.clone()) {
+        match self.parts.store.create_remote(row, remote.clone()) {
             Ok(_) => Ok(()),
             Err(MetaError::AlreadyExists(_)) => {
                 let there = match remote.proven {
-                    true => self.store.prove(&name, remote)?,
-                    false => self.store.get(&name)?,
+                    true => self.parts.store.prove(&name, remote)?,
+                    false => self.parts.store.get(&name)?,
                 };
                 let same = there.remote.as_ref().is_some_and(|remote| remote.chain_id == chain_id);
                 match same && there.parent == parent {

@@ -1,9 +1,8 @@
 //! The numbers of cold starts by their time, told to the peer for the console.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_client::LocalClient;
 
 use crate::layers::starts::Starts;
 
@@ -11,7 +10,7 @@ use crate::layers::starts::Starts;
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Tells each change, and a peer that has restarted all again; never ends.
-pub(crate) async fn tell(peer: LocalClient, starts: Arc<Starts>) {
+pub(crate) async fn tell(peer: &LocalClient, starts: &Starts) {
     let (link, mut told) = (peer.link(), None);
     loop {
         tokio::time::sleep(EVERY).await;
@@ -19,9 +18,7 @@ pub(crate) async fn tell(peer: LocalClient, starts: Arc<Starts>) {
         if counts.iter().all(|count| *count == 0) || told == Some((connection, counts)) {
             continue;
         }
-        // An older peer does not know the request.
-        if let Ok(()) | Err(ClientError::Refused { .. }) = peer.set_cold_starts(counts.to_vec(), EVERY).await
-        {
+        if peer.set_cold_starts(counts.to_vec(), EVERY).await.is_ok() {
             told = Some((connection, counts));
         }
     }

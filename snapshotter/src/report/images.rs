@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use d7y_types::Sha256Digest;
+use d7y_types::LayerRef;
 use serde::{Deserialize, Serialize};
 
 use crate::images::blobs::AwaitedBlobs;
 use crate::keys::is_container;
 use crate::layers::Layers;
-use crate::meta::{Filters, Kind, Snapshot, Store, visible};
+use crate::meta::{Filters, Kind, Store, visible};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -59,46 +59,30 @@ pub(crate) fn view(store: &Store, layers: &Layers, awaited: &AwaitedBlobs) -> Ve
             images.entry(image).or_insert_with(Vec::new).push(row.name.clone());
         }
     }
-    let shown = Shown { store, layers, awaited, mounted };
-    images.into_iter().filter_map(|(top, containers)| shown.image(&top, containers)).collect()
+    let layer_view = |layer: &LayerRef| ImageLayerView {
+        digest: layer.task().to_string(),
+        format: layer.format.to_string(),
+        blob_bytes: layer.size,
+        awaits_blob: awaited.has(layer.digest),
+        mounted: mounted.contains(&layer.task()),
+        read_bytes: layers.read_bytes(layer.task()),
+    };
+    let image_view = |(top, containers): (String, Vec<String>)| {
+        let chain = store.chain(&top).ok()?;
+        let remotes = visible(&chain).iter().rev().filter_map(|row| row.remote.as_ref());
+        let (top, layers) =
+            (chain.first()?.remote.as_ref()?, remotes.map(|it| layer_view(&it.layer)).collect());
+        Some(ImageView {
+            reference: top.reference.clone(),
+            manifest: top.manifest.to_string(),
+            containers,
+            layers,
+        })
+    };
+    images.into_iter().filter_map(image_view).collect()
 }
 
 fn topmost_remote(store: &Store, name: &str) -> Option<String> {
     let chain = store.chain(name).ok()?;
     chain.iter().find(|row| row.remote.is_some()).map(|row| row.name.clone())
-}
-
-struct Shown<'a> {
-    store: &'a Store,
-    layers: &'a Layers,
-    awaited: &'a AwaitedBlobs,
-    mounted: HashSet<Sha256Digest>,
-}
-
-impl Shown<'_> {
-    fn image(&self, top: &str, containers: Vec<String>) -> Option<ImageView> {
-        let chain = self.store.chain(top).ok()?;
-        let remote = chain.first()?.remote.as_ref()?;
-        Some(ImageView {
-            reference: remote.reference.clone(),
-            manifest: remote.manifest.to_string(),
-            containers,
-            layers: visible(&chain).iter().rev().filter_map(|row| self.layer(row)).collect(),
-        })
-    }
-
-    fn layer(&self, row: &Snapshot) -> Option<ImageLayerView> {
-        let layer = &row.remote.as_ref()?.layer;
-        let (digest, format) = (layer.task(), layer.format.to_string());
-        let (mounted, read_bytes) = (self.mounted.contains(&digest), self.layers.read_bytes(digest));
-        let awaits_blob = self.awaited.has(layer.digest);
-        Some(ImageLayerView {
-            digest: digest.to_string(),
-            format,
-            blob_bytes: layer.size,
-            awaits_blob,
-            mounted,
-            read_bytes,
-        })
-    }
 }

@@ -8,43 +8,31 @@ pub mod why;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use d7y_chassis::Spans;
 use d7y_chassis::metrics::{Health, Views};
 use d7y_chassis::spans::About;
-use d7y_peer_client::LocalClient;
 
 use self::left::Left;
 use self::why::named;
 use crate::error::SnapshotError;
 use crate::images::blobs::AwaitedBlobs;
 use crate::keys::{is_container, without_docker_init};
-use crate::layers::starts::{Reads, Start, Starts, Step, What};
-use crate::layers::{Layers, Mounted};
-use crate::meta::{Snapshot, Store};
+use crate::layers::Mounted;
+use crate::layers::starts::{Reads, Start, Step, What};
+use crate::meta::Snapshot;
 use crate::parts::Parts;
 use crate::status::chain as causes;
 use crate::volumes::Records;
 
 pub(crate) struct Reporter {
-    store: Arc<Store>,
-    layers: Arc<Layers>,
-    starts: Arc<Starts>,
-    spans: Spans,
+    parts: Arc<Parts>,
     left: Left,
     volumes: Records,
 }
 
 impl Reporter {
-    pub fn new(parts: &Parts<'_>) -> Self {
-        let Parts { config, store, layers, starts, spans, .. } = parts.clone();
-        Self {
-            store,
-            layers,
-            starts,
-            spans,
-            left: Left::default(),
-            volumes: Records::new(&config.run_directory),
-        }
+    pub fn new(parts: &Arc<Parts>) -> Self {
+        let volumes = Records::new(&parts.config.run_directory);
+        Self { parts: Arc::clone(parts), left: Left::default(), volumes }
     }
 
     /// The layers that were left to containerd.
@@ -55,17 +43,16 @@ impl Reporter {
     pub fn views(self: &Arc<Self>, awaited: Arc<AwaitedBlobs>) -> Views {
         let [a, b, c, d] = [self; 4].map(Arc::clone);
         Views::default()
-            .with("/starts", move || why::view(&a.starts, &a.layers))
-            .with("/images", move || images::view(&b.store, &b.layers, &awaited))
+            .with("/starts", move || why::view(&a.parts.starts, &a.parts.layers))
+            .with("/images", move || images::view(&b.parts.store, &b.parts.layers, &awaited))
             .with("/left", move || c.left.view())
             .with("/volumes", move || d.volumes.views())
     }
 
     /// Sends the peer what the console shows. Never ends.
-    pub async fn inform(&self, peer: LocalClient, health: Health) {
-        let starts =
-            why::offer(peer.clone(), self.starts.clone(), self.layers.clone(), self.volumes.clone(), health);
-        tokio::join!(starts, cold_starts::tell(peer, self.starts.clone()));
+    pub async fn inform(&self, health: Health) {
+        let Parts { peer, starts, .. } = &*self.parts;
+        tokio::join!(why::offer(&self.parts, &self.volumes, &health), cold_starts::tell(peer, starts));
     }
 
     /// Remembers what the mount of a container's layers, begun at `began`, waited for.
@@ -88,7 +75,7 @@ impl Reporter {
         let (container, reads) = (name.to_owned(), Reads::default());
         let at = SystemTime::now() - took;
         self.write_start(name, &top.reference, began, mounting);
-        self.starts.starting(Start {
+        self.parts.starts.starting(Start {
             container,
             reference,
             manifest,
@@ -110,16 +97,16 @@ impl Reporter {
         began: Instant,
         mounting: &Result<Mounted, SnapshotError>,
     ) {
-        let Some(start) = self.spans.own_root() else { return };
+        let Some(start) = self.parts.spans.own_root() else { return };
         for step in mounting.iter().flat_map(Mounted::steps) {
-            let Some(span) = self.spans.child(Some(start.caller())) else { continue };
-            self.spans.write(span.at(step.began), step.took, || {
+            let Some(span) = self.parts.spans.child(Some(start.caller())) else { continue };
+            self.parts.spans.write(span.at(step.began), step.took, || {
                 let (what, detail) = named(&step.what);
                 let layer = step.layer.map(|layer| layer.to_string()).unwrap_or_default();
                 About::new(what).text("d7y.layer", layer).text("d7y.detail", detail)
             });
         }
-        self.spans.end(Some(start.at(began)), || {
+        self.parts.spans.end(Some(start.at(began)), || {
             let error = mounting.as_ref().err().map(|error| causes(error));
             About::new("start").text("d7y.container", name).text("d7y.image", reference).error(error)
         });

@@ -1,11 +1,12 @@
 //! `GET /starts`: the last starts as timelines, for `d7y why`; the same by way of the peer for the console.
 
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use d7y_chassis::Health;
-use d7y_peer_client::{LinkState, LocalClient};
+use d7y_peer_client::LinkState;
 use d7y_types::Sha256Digest;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,11 +15,12 @@ use tokio::net::UnixStream;
 use crate::layers::starts::{Pull, Reads, Start, Starts, Step, Wait, What};
 use crate::layers::{Backing, Layers};
 use crate::metrics::source_name;
+use crate::parts::Parts;
 use crate::volumes::{Records, VolumeView};
 
 /// A container started this long after the last Prepare of its image was pulled for; time counts from the pull.
 const SAME_RUN: Duration = Duration::from_secs(60);
-/// To a peer that is too old to know the offer.
+/// The deadline of an offer, and the pause after one that has failed.
 const OFFER_EVERY: Duration = Duration::from_secs(5);
 /// After the peer has closed the socket. The peer counts the snapshotter as down until the next offer.
 const OFFER_AGAIN: Duration = Duration::from_millis(100);
@@ -91,8 +93,7 @@ pub struct WaitView {
     pub source: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub parent: String,
-    /// As in the logs of whoever took part in the read; empty from an older snapshotter.
-    #[serde(default)]
+    /// As in the logs of whoever took part in the read.
     pub request_id: String,
     pub failed: bool,
 }
@@ -128,48 +129,36 @@ fn views(starts: Vec<(Start, Option<Pull>)>, layers: &Layers, names: &mut Names)
 }
 
 /// Tells the peer the last starts and the health whenever it asks, for ever.
-pub(crate) async fn offer(
-    peer: LocalClient,
-    starts: Arc<Starts>,
-    layers: Arc<Layers>,
-    volumes: Records,
-    health: Health,
-) {
-    let mut link = peer.link();
+pub(crate) async fn offer(parts: &Parts, volumes: &Records, health: &Health) {
+    let mut link = parts.peer.link();
     loop {
         let _ = link.wait_for(|link| matches!(link, LinkState::Up(_))).await;
-        let Ok(socket) = peer.offer_starts(OFFER_EVERY).await else {
+        let Ok(socket) = parts.peer.offer_starts(OFFER_EVERY).await else {
             let _ = tokio::time::timeout(OFFER_EVERY, link.changed()).await;
             continue;
         };
-        if let Err(error) = answer(socket, &starts, &layers, &volumes, &health).await {
+        if let Err(error) = answer(socket, parts, volumes, health).await {
             tracing::debug!(%error, "the connection on which d7y-peer collects container start times ended");
         }
         tokio::time::sleep(OFFER_AGAIN).await;
     }
 }
 
-async fn reply(socket: &mut UnixStream, bytes: &[u8]) -> std::io::Result<()> {
+async fn reply(socket: &mut UnixStream, bytes: &[u8]) -> io::Result<()> {
     socket.write_u32(bytes.len() as u32).await?;
     socket.write_all(bytes).await
 }
 
-async fn answer(
-    mut socket: UnixStream,
-    starts: &Starts,
-    layers: &Arc<Layers>,
-    volumes: &Records,
-    health: &Health,
-) -> std::io::Result<()> {
+async fn answer(mut socket: UnixStream, parts: &Parts, volumes: &Records, health: &Health) -> io::Result<()> {
     let mut names = Names::new();
     loop {
         if socket.read_u8().await? == ASK_FOR_HEALTH {
             reply(&mut socket, health.check_process().err().unwrap_or_default().as_bytes()).await?;
             continue;
         }
-        let (mut last, layers, mut known) = (starts.all(), Arc::clone(layers), std::mem::take(&mut names));
+        let (mut last, mut known) = (parts.starts.all(), std::mem::take(&mut names));
         last.truncate(STARTS_OFFERED);
-        let volumes = volumes.clone();
+        let (layers, volumes) = (Arc::clone(&parts.layers), volumes.clone());
         let describe = move || {
             let mut all = views(last, &layers, &mut known);
             all.extend(volumes.views().iter().take(STARTS_OFFERED).map(StartView::from));
@@ -220,11 +209,11 @@ impl From<&VolumeView> for StartView {
 
 fn start_view(start: Start, pull: Option<Pull>, names: &Names) -> StartView {
     let pull = pull.filter(|pull| {
-        let end = pull.steps().last().map_or(pull.began(), |step| step.began + step.took);
-        pull.began() <= start.began && start.began < end + SAME_RUN
+        let end = pull.steps.last().map_or(pull.began, |step| step.began + step.took);
+        pull.began <= start.began && start.began < end + SAME_RUN
     });
-    let zero = pull.as_ref().map_or(start.began, Pull::began);
-    let steps = pull.iter().flat_map(Pull::steps).chain(&start.steps);
+    let zero = pull.as_ref().map_or(start.began, |pull| pull.began);
+    let steps = pull.iter().flat_map(|pull| &pull.steps).chain(&start.steps);
     StartView {
         unix_ms: start.at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_millis() as u64),
         steps: steps.map(|step| step_view(step, zero)).collect(),

@@ -2,7 +2,10 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use containerd_client::services::v1::content_client::ContentClient;
-use containerd_client::services::v1::{Info, InfoRequest, ListContentRequest, ReadContentRequest};
+use containerd_client::services::v1::namespaces_client::NamespacesClient;
+use containerd_client::services::v1::{
+    Info, InfoRequest, ListContentRequest, ListNamespacesRequest, ReadContentRequest,
+};
 use d7y_types::Sha256Digest;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
@@ -22,7 +25,7 @@ const NAMESPACE_HEADER: &str = "containerd-namespace";
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
     #[error("containerd's content store cannot be reached; check containerd.socket")]
-    Unreachable(#[source] Box<Status>),
+    Unreachable(#[from] Status),
     #[error("containerd's content store gave bytes of blob {0} that do not match its digest")]
     Corrupt(Sha256Digest),
     #[error("{0:?} cannot be a containerd namespace")]
@@ -72,10 +75,8 @@ impl ContainerdContent {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: PathBuf) -> Self {
         let channel = containerd(socket);
-        Self(
-            ContentClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
-            BlobDirectory::new(channel),
-        )
+        let client = ContentClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        Self(client, BlobDirectory::new(channel))
     }
 }
 
@@ -89,6 +90,11 @@ pub fn containerd(socket: PathBuf) -> Channel {
     Endpoint::from_static("http://containerd.invalid").connect_with_connector_lazy(connector)
 }
 
+pub async fn namespaces(containerd: &Channel) -> Result<Vec<String>, Status> {
+    let listed = NamespacesClient::new(containerd.clone()).list(ListNamespacesRequest::default()).await?;
+    Ok(listed.into_inner().namespaces.into_iter().map(|it| it.name).collect())
+}
+
 pub fn in_namespace<T>(namespace: &str, message: T) -> Result<Request<T>, ContentError> {
     let value: MetadataValue<Ascii> =
         namespace.parse().map_err(|_| ContentError::Namespace(namespace.into()))?;
@@ -97,17 +103,18 @@ pub fn in_namespace<T>(namespace: &str, message: T) -> Result<Request<T>, Conten
     Ok(request)
 }
 
+/// The same for callers whose other errors are containerd's.
+pub fn request_in<T>(namespace: &str, message: T) -> Result<Request<T>, Status> {
+    in_namespace(namespace, message).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
 /// Not there, for whatever reason that is not the connection's.
 fn found<T>(result: Result<T, Status>) -> Result<Option<T>, ContentError> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(status) if status.code() == Code::NotFound => Ok(None),
-        Err(status) => Err(unreachable(status)),
+        Err(status) => Err(status.into()),
     }
-}
-
-fn unreachable(status: Status) -> ContentError {
-    ContentError::Unreachable(Box::new(status))
 }
 
 #[tonic::async_trait]
@@ -130,9 +137,9 @@ impl Content for ContainerdContent {
     ) -> Result<Vec<BlobInfo>, ContentError> {
         let filters = label.map(|label| format!("labels.\"{label}\"")).into_iter().collect();
         let request = in_namespace(namespace, ListContentRequest { filters })?;
-        let mut stream = self.0.clone().list(request).await.map_err(unreachable)?.into_inner();
+        let mut stream = self.0.clone().list(request).await?.into_inner();
         let mut blobs = Vec::new();
-        while let Some(page) = stream.message().await.map_err(unreachable)? {
+        while let Some(page) = stream.message().await? {
             let small = page.info.into_iter().filter_map(blob_info).filter(|blob| blob.size <= max_bytes);
             blobs.extend(small);
             if blobs.len() > MAX_LISTED {

@@ -13,7 +13,7 @@ mod resolver;
 
 pub use chain::chain_ids;
 pub use content::{BlobInfo, ContainerdContent, Content, ContentError};
-pub(crate) use content::{containerd, in_namespace};
+pub(crate) use content::{containerd, in_namespace, namespaces, request_in};
 pub(crate) use documents::chained_layers;
 #[cfg(feature = "fuzzing")]
 pub use documents::exercise as exercise_document;

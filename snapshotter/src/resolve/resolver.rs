@@ -7,7 +7,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 use crate::config::SociIndexes;
-use crate::resolve::chain::{chain_ids, sha256};
+use crate::resolve::chain::chain_ids;
 use crate::resolve::content::{BlobInfo, Content, ContentError};
 use crate::resolve::documents::{Document, LayerBlob, MAX_LAYERS, Manifest, diff_ids};
 use crate::resolve::labels::{Hints, split_reference};
@@ -367,7 +367,7 @@ impl Resolver {
         let Some(blob) = self.content.read(namespace, digest, MAX_DOCUMENT_BYTES).await? else {
             return Ok(None);
         };
-        if sha256(&blob) != digest {
+        if Sha256Digest::of(&blob) != digest {
             return Err(ContentError::Corrupt(digest).into());
         }
         let document = Arc::new(Document::parse(&blob));

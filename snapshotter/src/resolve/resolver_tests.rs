@@ -19,7 +19,7 @@ struct Fake {
 
 impl Fake {
     fn add(&mut self, blob: String, updated: i64, labels: &[(&str, &str)]) -> Sha256Digest {
-        let digest = sha256(blob.as_bytes());
+        let digest = Sha256Digest::of(blob.as_bytes());
         let labels = labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
         let info = BlobInfo { digest, size: blob.len() as u64, labels, updated: Timestamp(updated, 0) };
         self.blobs.insert(("default".into(), digest), (info, blob.into_bytes()));
@@ -83,18 +83,18 @@ impl Content for Fake {
 impl Fake {
     fn answer<T>(&self, value: T) -> Result<T, ContentError> {
         match self.down {
-            true => Err(ContentError::Unreachable(Box::new(tonic::Status::unavailable("down")))),
+            true => Err(ContentError::Unreachable(tonic::Status::unavailable("down"))),
             false => Ok(value),
         }
     }
 }
 
 fn diff_id(layer: &str) -> Sha256Digest {
-    sha256(format!("diff {layer}").as_bytes())
+    Sha256Digest::of(format!("diff {layer}").as_bytes())
 }
 
 fn blob(layer: &str) -> Sha256Digest {
-    sha256(format!("blob {layer}").as_bytes())
+    Sha256Digest::of(format!("blob {layer}").as_bytes())
 }
 
 /// Asks for the topmost of the layers.

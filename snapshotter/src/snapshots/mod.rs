@@ -20,7 +20,9 @@ use self::overlay::{Access, Client, Stack, Upper, is_long};
 use crate::error::{SnapshotError, blocking};
 use crate::keys::is_buildkit;
 use crate::layers::{ChainLayer, EMPTY_LAYER, LayerError, Mounted, Needs, TREES};
-use crate::meta::{Filters, Kind, MetaError, NewSnapshot, Snapshot, SnapshotId, Store, as_mounted};
+use crate::meta::{
+    Filters, Kind, MetaError, NewSnapshot, RemoteLayer, Snapshot, SnapshotId, Store, as_mounted,
+};
 use crate::place::{Place, numbers_in};
 
 /// overlayfs stacks at most so many layers.
@@ -66,6 +68,20 @@ impl Snapshots {
         Ok(stack.mounts())
     }
 
+    /// The stack of an existing snapshot. Makes its directories if they are missing.
+    pub async fn stack_on(
+        self: &Arc<Self>,
+        row: Arc<Snapshot>,
+        mounted: &Mounted,
+    ) -> Result<Stack, SnapshotError> {
+        let (this, lowers, is_lazy) = (Arc::clone(self), mounted.lowers().to_vec(), mounted.is_lazy());
+        blocking(move || {
+            this.make_directories(&row, lowers.first().map(|lower| lower.as_path()))?;
+            this.stack(&row, lowers, is_lazy)
+        })
+        .await
+    }
+
     /// Computed again only after a snapshot has changed.
     pub fn needs(&self) -> Arc<Needs> {
         let mut needs = self.needs.lock();
@@ -95,22 +111,14 @@ impl Snapshots {
     }
 
     pub fn chain_layers(&self, chain: &[Arc<Snapshot>]) -> Vec<ChainLayer> {
-        let layers = as_mounted(chain).into_iter().zip(chain);
-        layers
-            .map(|(remote, row)| {
-                remote
-                    .map(Box::new)
-                    .map_or_else(|| ChainLayer::Directory(self.place.upper(row.id)), ChainLayer::Remote)
-            })
-            .collect()
+        let layer = |(remote, row): (Option<RemoteLayer>, &Arc<Snapshot>)| match remote {
+            Some(remote) => ChainLayer::Remote(Box::new(remote)),
+            None => ChainLayer::Directory(self.place.upper(row.id)),
+        };
+        as_mounted(chain).into_iter().zip(chain).map(layer).collect()
     }
 
-    pub fn stack(
-        &self,
-        row: &Snapshot,
-        mut lowers: Vec<PathBuf>,
-        is_lazy: bool,
-    ) -> Result<Stack, SnapshotError> {
+    fn stack(&self, row: &Snapshot, mut lowers: Vec<PathBuf>, is_lazy: bool) -> Result<Stack, SnapshotError> {
         let own =
             |access| Upper { directory: self.place.upper(row.id), work: self.place.work(row.id), access };
         let upper = match row.kind {
@@ -125,10 +133,11 @@ impl Snapshots {
         let ends_empty = lowers.len() < MAX_LOWERS && lowers.iter().any(|lower| lower.starts_with(&trees));
         lowers.extend(ends_empty.then(|| trees.join(EMPTY_LAYER)));
         if id_maps.is_some() || is_long(&lowers) {
-            lowers = self.place.below_one_directory(lowers).map_err(LayerError::from)?;
+            lowers =
+                self.place.below_one_directory(&self.place.snapshots(), lowers).map_err(LayerError::from)?;
         }
         if id_maps.is_some() {
-            lowers = self.place.beside_plain_layers(&trees, lowers).map_err(LayerError::from)?;
+            lowers = self.place.below_one_directory(&trees, lowers).map_err(LayerError::from)?;
         }
         let client = if is_buildkit(&row.name) { Client::BuildKit } else { Client::Other };
         Ok(Stack { upper, lowers, ends_empty, id_maps, is_lazy, client })

@@ -1,8 +1,7 @@
 //! Creates and measures a snapshot's own directory.
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
 use super::{Snapshots, usage};
@@ -19,11 +18,10 @@ impl Snapshots {
         }
         let made = self.place.snapshot(row.id).join("new");
         fs::create_dir_all(&made).map_err(SnapshotError::file(&made))?;
-        let attributes = lower.map_or(Ok((0o755, 0, 0)), |lower| {
-            let metadata = fs::metadata(lower).map_err(SnapshotError::file(lower))?;
-            Ok::<_, SnapshotError>((metadata.mode() & 0o7777, metadata.uid(), metadata.gid()))
-        })?;
-        set_attributes(&made, attributes).map_err(SnapshotError::file(&made))?;
+        let below = lower.map(|lower| fs::metadata(lower).map_err(SnapshotError::file(lower))).transpose()?;
+        let (mode, uid, gid) = below.map_or((0o755, 0, 0), |it| (it.mode() & 0o7777, it.uid(), it.gid()));
+        chown(&made, Some(uid), Some(gid)).map_err(SnapshotError::file(&made))?;
+        fs::set_permissions(&made, fs::Permissions::from_mode(mode)).map_err(SnapshotError::file(&made))?;
         if let Some(id_maps) = IdMaps::from_labels(&row.labels)? {
             id_maps.give_root(&made).map_err(SnapshotError::file(&made))?;
         }
@@ -44,9 +42,4 @@ impl Snapshots {
         }
         Ok(usage)
     }
-}
-
-fn set_attributes(path: &Path, (mode, uid, gid): (u32, u32, u32)) -> io::Result<()> {
-    std::os::unix::fs::chown(path, Some(uid), Some(gid))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }

@@ -3,7 +3,6 @@
 mod session;
 mod sockets;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -20,7 +19,7 @@ use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::Server;
+use tonic::transport::server::{Router, Server};
 
 use self::sockets::{Inherited, Sockets};
 use crate::config::Config;
@@ -63,7 +62,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         observability.push(listen::bind(address, "metrics.listen").await?);
     }
     let mut registry = metrics::registry(DAEMON.name, DAEMON.version);
-    let own_metrics = Metrics::new();
+    let own_metrics = Metrics::default();
     own_metrics.register(&mut registry);
     let counts = SpanCounts::register(&mut registry);
     let instance = nix::unistd::gethostname().unwrap_or_default();
@@ -92,25 +91,28 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     metrics::serve_views(&tasks, observability, Arc::new(registry), health.clone(), views);
     inform_peer(&parts, reporter, session, health);
     if !config.volumes.kubelet_directories.is_empty() {
-        supervise(&tasks, "model volumes", volumes::serve(config.clone(), parts.metrics.clone()));
+        tasks.supervise("model volumes", volumes::serve(config.clone(), parts.metrics.clone()));
     }
     let denied = containers.denied();
-    serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images));
+    let snapshots = SnapshotsServer::new(Snapshotter::new(&parts, puller, containers, images));
+    let router = Server::builder().max_concurrent_streams(MAX_CONCURRENT_REQUESTS).add_service(snapshots);
+    serve(&tasks, "snapshots service", sockets.snapshots, router);
     if let Some((listener, containerd)) = sockets.images.zip(config.containerd.socket.clone()) {
-        serve_kubelet(&tasks, listener, ImageService::new(containerd, &parts, denied));
+        let router = Server::builder().add_service(ImageService::new(containerd, &parts, denied));
+        serve(&tasks, "image service", listener, router);
     }
     Ok(())
 }
 
-fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>, health: Health) {
-    let Parts { config, tasks, peer, layers, starting, .. } = parts.clone();
-    supervise(&tasks, "peer watch", session::watch_peer(peer.clone(), config.peer.socket.clone()));
-    supervise(&tasks, "peer link", session::follow_peer(peer.clone(), session.clone(), layers.clone()));
-    session::watch_session(&tasks, session);
-    let [informed, held_back] = [&peer; 2].map(LocalClient::clone);
-    supervise(&tasks, "running starts", async move { starting.run(&held_back).await });
-    supervise(&tasks, "starts", async move { reporter.inform(informed, health).await });
-    supervise(&tasks, "pins", async move { layers.pins().tell(&peer, List::Mounted).await });
+fn inform_peer(parts: &Arc<Parts>, reporter: Arc<Reporter>, session: Arc<Session>, health: Health) {
+    let Parts { config, tasks, peer, layers, .. } = &**parts;
+    tasks.supervise("peer watch", session::watch_peer(peer.clone(), config.peer.socket.clone()));
+    tasks.supervise("peer link", session::follow_peer(peer.clone(), session.clone(), layers.clone()));
+    session::watch_session(tasks, session);
+    let [starts, pins] = [parts; 2].map(Arc::clone);
+    tasks.supervise("running starts", async move { starts.starting.run(&starts.peer).await });
+    tasks.supervise("starts", async move { reporter.inform(health).await });
+    tasks.supervise("pins", async move { pins.layers.pins().tell(&pins.peer, List::Mounted).await });
 }
 
 /// The links in containerd's content store, and their reads. They need containerd's socket.
@@ -118,34 +120,36 @@ type Links = (Arc<LinkedBlobs>, UnboundedReceiver<BlobRead>);
 
 /// Spawns the tasks that make images complete, at the peer and in containerd's content store, and that clean up after them.
 fn keep_images(
-    parts: &Parts<'_>,
+    parts: &Arc<Parts>,
     images: &Arc<Images>,
     containers: &Arc<Containers>,
     links: Option<Links>,
 ) -> Arc<AwaitedBlobs> {
-    let Parts { config, tasks, peer, store, starting, differ, .. } = parts.clone();
+    let Parts { config, tasks, peer, differ, .. } = &**parts;
     let ([listed, swept, stalled], containers) = ([images; 3].map(Arc::clone), Arc::clone(containers));
-    supervise(&tasks, "layers of images", async move { listed.inform_peer().await });
-    supervise(&tasks, "idle mounts", async move { tokio::join!(swept.sweep_idle(), swept.follow_peer()).0 });
-    let Some((socket, differ)) = config.containerd.socket.as_ref().zip(differ) else { return Arc::default() };
-    supervise(&tasks, "stale leases", async move { containers.end_stale_leases(&differ).await });
-    supervise(&tasks, "local blobs", async move { stalled.offer_stalled().await });
-    let keeper = BlobKeeper::new(Blobs::new(socket, peer), config.containerd.clone(), store, starting);
+    tasks.supervise("layers of images", async move { listed.inform_peer().await });
+    tasks.supervise("idle mounts", async move { tokio::join!(swept.sweep_idle(), swept.follow_peer()).0 });
+    let Some((socket, differ)) = config.containerd.socket.as_ref().zip(differ.clone()) else {
+        return Arc::default();
+    };
+    tasks.supervise("stale leases", async move { containers.end_stale_leases(&differ).await });
+    tasks.supervise("local blobs", async move { stalled.offer_stalled().await });
+    let keeper = BlobKeeper::new(Blobs::new(socket, peer.clone()), Arc::clone(parts));
     let awaited = keeper.awaited();
-    supervise(&tasks, "blobs for containerd", keeper.run());
+    tasks.supervise("blobs for containerd", keeper.run());
     if let Some((linked, blob_reads)) = links {
-        supervise(&tasks, "linked blobs", linked.run(blob_reads, Arc::clone(&awaited), tasks.clone()));
+        tasks.supervise("linked blobs", linked.run(blob_reads, Arc::clone(&awaited), tasks.clone()));
     }
     awaited
 }
 
-async fn take_over<'a>(
-    config: &'a Config,
+async fn take_over(
+    config: &Config,
     tasks: &Tasks,
     metrics: Metrics,
     spans: Spans,
     inherited: Inherited,
-) -> anyhow::Result<(Parts<'a>, Arc<Session>, Option<Links>)> {
+) -> anyhow::Result<(Arc<Parts>, Arc<Session>, Option<Links>)> {
     let place = Place::create(&config.root_directory, &config.run_directory)
         .context("cannot make rootDirectory or runDirectory")?;
     let peer = LocalClient::new(&config.peer.socket);
@@ -153,7 +157,7 @@ async fn take_over<'a>(
     let registry = Arc::new(Registry::open(&place.records(), &place.mount_points())?);
     let reader = Reader::new(peer.clone(), config.read_deadline.get(), metrics.clone(), spans.clone());
     let ((recorder, starts, slow_reads), rows) = (reader.observers(), Arc::clone(&store));
-    supervise(tasks, "slow reads", async move { slow_reads.report(&rows).await });
+    tasks.supervise("slow reads", async move { slow_reads.report(&rows).await });
     let (blob_files, blob_reads) = BlobFiles::new();
     let filesystem = Arc::new(LayerFilesystem::new(&place, Arc::new(reader), Arc::clone(&blob_files)));
     let connection = Connection::find(inherited, &peer, &place, config.driver).await?;
@@ -181,7 +185,7 @@ async fn take_over<'a>(
     let linked_blobs =
         blobs.map(|it| Arc::new(LinkedBlobs::new(it, Arc::clone(&store), blob_files, place.fuse())));
     let parts = Parts {
-        config,
+        config: config.clone(),
         tasks: tasks.clone(),
         snapshots: Arc::new(snapshots),
         announcer: Arc::new(Announcer::new(peer.clone(), config.containerd.clone())),
@@ -199,7 +203,7 @@ async fn take_over<'a>(
         recorder,
         starts,
     };
-    Ok((parts, session, linked_blobs.map(|it| (it, blob_reads))))
+    Ok((Arc::new(parts), session, linked_blobs.map(|it| (it, blob_reads))))
 }
 
 fn resolver(config: &Config) -> Option<Resolver> {
@@ -254,27 +258,8 @@ fn database_obstacle(error: MetaError, config: &Config) -> anyhow::Error {
     }
 }
 
-fn serve_containerd(tasks: &Tasks, listener: UnixListener, snapshotter: Snapshotter) {
-    let closing = tasks.shutdown().closing();
-    let serving = Server::builder()
-        .max_concurrent_streams(MAX_CONCURRENT_REQUESTS)
-        .add_service(SnapshotsServer::new(snapshotter))
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing.cancelled_owned());
-    tasks.spawn("snapshots service", OnEnd::Fatal, tasks.shutdown().under_way(serving));
-}
-
-fn serve_kubelet(tasks: &Tasks, listener: UnixListener, images: ImageService) {
-    let closing = tasks.shutdown().closing();
-    let serving = Server::builder()
-        .add_service(images)
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing.cancelled_owned());
-    tasks.spawn("image service", OnEnd::Fatal, tasks.shutdown().under_way(serving));
-}
-
-fn supervise(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-    let stopping = tasks.shutdown().stopping();
-    tasks.spawn(name, OnEnd::Fatal, async move {
-        stopping.run_until_cancelled(work).await;
-        Ok::<_, Infallible>(())
-    });
+fn serve(tasks: &Tasks, name: &'static str, listener: UnixListener, router: Router) {
+    let closing = tasks.shutdown().closing().cancelled_owned();
+    let serving = router.serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing);
+    tasks.spawn(name, OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use containerd_client::services::v1::containers_client::ContainersClient;
 use containerd_client::services::v1::{Container, GetContainerRequest, ListContainersRequest};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::config::{KATA, Rootfs, VmConfig};
 use crate::error::VmError;
 use crate::keys::client_key;
-use crate::resolve::{containerd, in_namespace, namespace_of};
+use crate::resolve::{containerd, namespace_of, request_in};
 
 /// containerd is the caller, so it is running, and a read of its database takes milliseconds.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(10);
@@ -60,12 +60,12 @@ impl Runtimes {
 
     async fn find(&self, namespace: &str, key: &str) -> Result<Option<Container>, Status> {
         let mut containers = self.containers.clone();
-        let by_id =
-            match containers.get(request(namespace, GetContainerRequest { id: key.to_owned() })?).await {
-                Ok(response) => response.into_inner().container,
-                Err(status) if status.code() == Code::NotFound => None,
-                Err(status) => return Err(status),
-            };
+        let get = request_in(namespace, GetContainerRequest { id: key.to_owned() })?;
+        let by_id = match containers.get(get).await {
+            Ok(response) => response.into_inner().container,
+            Err(status) if status.code() == Code::NotFound => None,
+            Err(status) => return Err(status),
+        };
         if let Some(container) = by_id.filter(|container| container.snapshot_key == key) {
             return Ok(Some(container));
         }
@@ -73,8 +73,8 @@ impl Runtimes {
         let configured =
             self.config.runtimes.iter().map(|runtime| format!("runtime.name==\"{}\"", runtime.name));
         let filters = configured.chain([format!("runtime.name~=\"{KATA}\"")]).collect();
-        let listing = containers.list_stream(request(namespace, ListContainersRequest { filters })?).await?;
-        let mut listing = listing.into_inner();
+        let list = request_in(namespace, ListContainersRequest { filters })?;
+        let mut listing = containers.list_stream(list).await?.into_inner();
         while let Some(message) = listing.message().await? {
             if let Some(container) = message.container.filter(|container| container.snapshot_key == key) {
                 return Ok(Some(container));
@@ -82,8 +82,4 @@ impl Runtimes {
         }
         Ok(None)
     }
-}
-
-fn request<T>(namespace: &str, message: T) -> Result<Request<T>, Status> {
-    in_namespace(namespace, message).map_err(|error| Status::invalid_argument(error.to_string()))
 }

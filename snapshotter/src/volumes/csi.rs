@@ -59,7 +59,7 @@ pub async fn stand_in(config: &Config) {
     tokio::select! {
         biased;
         () = claimed => {}
-        () = drive(config, Metrics::new()) => {}
+        () = drive(config, Metrics::default()) => {}
     }
 }
 

@@ -16,11 +16,12 @@ use super::converge::{ANSWER_WITHIN, CHECK_EVERY, Converger, Facts, Mount, Notic
 use super::events::Events;
 use super::process;
 use super::quota::Quota;
-use super::record::{Pins, Record, Records, unless_missing};
+use super::record::{Pins, PodName, Record, Records};
 use super::request::MountRequest;
 use super::wording::{MAX_SOURCE_CHARS, Subject, shortened};
 use crate::agent;
 use crate::metrics::Metrics;
+use crate::place::unless_missing;
 
 /// The interval at which a call tells a running check to stop.
 const INTERRUPT_EVERY: Duration = Duration::from_millis(50);
@@ -183,17 +184,10 @@ impl Publisher {
             (Step::Remove, ..) => self.remove(&record.target)?,
             (Step::Pin(version), ..) => self.pins.save(&record.target, version)?,
             (Step::AskForProbes, ..) => {
-                let (volume, pod) = (record.name(), record.pod);
-                let needs = agent::ask(&agent::Request::VolumeNeeds {
-                    namespace: pod.namespace,
-                    pod: pod.name,
-                    volume,
-                })
-                .await;
-                converger.note_probes(
-                    needs.ok().and_then(|it| it.probe_seconds).map(Duration::from_secs),
-                    self.began.elapsed(),
-                );
+                let (volume, PodName { namespace, name: pod, .. }) = (record.name(), record.pod);
+                let needs = agent::ask(&agent::Request::VolumeNeeds { namespace, pod, volume }).await;
+                let limit = needs.ok().and_then(|it| it.probe_seconds).map(Duration::from_secs);
+                converger.note_probes(limit, self.began.elapsed());
             }
             (Step::Wait(pause), ..) => sleep(pause).await,
             (Step::Mount | Step::Renew | Step::Publish | Step::Done(_), ..) => {}

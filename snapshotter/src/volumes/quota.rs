@@ -1,10 +1,7 @@
 //! Bounds the number of volumes on a node, and the number that are being mounted. One namespace gets a quarter of each.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-
+use d7y_chassis::quotas::{self, Semaphores};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::record::{Record, Records};
 
@@ -18,12 +15,12 @@ const NODE_MOUNTING: usize = 4 * NAMESPACE_MOUNTING;
 #[derive(Default)]
 pub(super) struct Quota {
     admitting: Mutex<()>,
-    queues: Mutex<HashMap<Queue, Weak<Semaphore>>>,
+    queues: Semaphores<Queue>,
 }
 
 /// A mount passes these in order, so one that waits for its own namespace holds nothing that other namespaces need.
-#[derive(PartialEq, Eq, Hash)]
-enum Queue {
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Queue {
     /// The pods of a namespace with the same volume take only one of its places.
     Replicas {
         namespace: String,
@@ -55,17 +52,15 @@ impl Quota {
     }
 
     /// Waits until the volume may be mounted. Its turn lasts until the result is dropped.
-    pub async fn turn(&self, record: &Record) -> Vec<OwnedSemaphorePermit> {
-        let (namespace, identity, mut permits) = (&record.pod.namespace, &record.identity, Vec::new());
-        for (queue, places) in [
+    pub async fn turn(&self, record: &Record) -> quotas::Quota<Queue> {
+        let (namespace, identity) = (&record.pod.namespace, &record.identity);
+        let queues = self.queues.share([
             (Queue::Replicas { namespace: namespace.clone(), identity: identity.clone() }, 1),
             (Queue::Namespace(namespace.clone()), NAMESPACE_MOUNTING),
             (Queue::Identity(identity.clone()), 1),
             (Queue::Node, NODE_MOUNTING),
-        ] {
-            permits.push(self.semaphore(queue, places).acquire_owned().await.expect("it is never closed"));
-        }
-        permits
+        ]);
+        queues.wait_for(1).await
     }
 
     /// The message for a volume whose turn has not come in time.
@@ -74,15 +69,6 @@ impl Quota {
             "timed out behind other volumes that are listing their files; a node mounts {NODE_MOUNTING} at a time, \
              and {NAMESPACE_MOUNTING} for one namespace"
         )
-    }
-
-    fn semaphore(&self, queue: Queue, places: usize) -> Arc<Semaphore> {
-        let mut queues = self.queues.lock();
-        queues.retain(|_, semaphore| semaphore.strong_count() > 0);
-        let semaphore =
-            queues.get(&queue).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Semaphore::new(places)));
-        queues.insert(queue, Arc::downgrade(&semaphore));
-        semaphore
     }
 }
 

@@ -12,7 +12,7 @@ use d7y_volume::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::place::write_whole;
+use crate::place::{unless_missing, write_whole};
 
 #[derive(Debug, Clone)]
 pub struct Records(PathBuf);
@@ -168,10 +168,6 @@ fn devices_below(directory: &Path) -> BTreeMap<PathBuf, (u32, u32)> {
 
 fn file_name(target: &Path) -> String {
     Sha256Digest::of_fields([target.display().to_string()]).to_hex()
-}
-
-pub(super) fn unless_missing(error: io::Error) -> io::Result<()> {
-    if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {

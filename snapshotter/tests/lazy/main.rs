@@ -2,6 +2,8 @@
 
 #![cfg(test)]
 
+#[path = "../../fuse/tests/privileged/abort.rs"]
+mod abort;
 mod containerd;
 mod image;
 mod manager;

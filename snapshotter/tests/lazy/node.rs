@@ -120,7 +120,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         for mounted in mounts::mount_points_below(self.directory.path()).unwrap_or_default() {
             if mounted.file_system.starts_with("fuse") {
-                let _ = mounts::abort_connection(&mounted.path);
+                let _ = crate::abort::abort_connection(&mounted.path);
             }
             let _ = mounts::unmount_lazy(&mounted.path);
         }

@@ -291,7 +291,7 @@ impl Handler for FakePeer {
             }
             request::Kind::PutLogin(_) => done(),
             request::Kind::CheckAccess(check) => self.check_access(&check),
-            request::Kind::OfferStarts(_) => Answer::failure(Reason::Invalid, "this peer is too old"),
+            request::Kind::OfferStarts(_) => Answer::failure(Reason::Invalid, "this peer collects no starts"),
             request::Kind::GetStatus(_) => Answer::of(response::Kind::Status(Status {
                 lacked_room: self.lacked_room.load(Ordering::Relaxed),
                 layers: self.layers.lock().keys().map(kept).collect(),

@@ -45,7 +45,7 @@ impl RottenDisk {
 
 impl Drop for RottenDisk {
     fn drop(&mut self) {
-        let _ = mounts::abort_connection(&self.mount_point);
+        let _ = crate::abort::abort_connection(&self.mount_point);
         let _ = mounts::unmount_lazy(&self.mount_point);
     }
 }
@@ -73,7 +73,7 @@ impl Filesystem for OneFile {
         drop(reply.file(&self.content, ByteRange::new(range.offset, end - range.offset)));
     }
 
-    fn read_directory(&self, _: NodeId, _: u64, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
+    fn read_directory(&self, _: NodeId, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test a failed expectation should panic")]
 
+mod abort;
 #[path = "../../src/erofs_image.rs"]
 mod erofs_image;
 mod mounted;

@@ -24,7 +24,7 @@ pub struct MountGuard(pub PathBuf);
 
 impl Drop for MountGuard {
     fn drop(&mut self) {
-        let _ = mounts::abort_connection(&self.0);
+        let _ = crate::abort::abort_connection(&self.0);
         let _ = mounts::unmount_lazy(&self.0);
     }
 }

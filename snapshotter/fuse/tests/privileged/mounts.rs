@@ -95,7 +95,7 @@ fn a_dead_device_fails_readers_and_never_shows_zeros() {
     let file = File::open(target.join(FILE_NAME)).unwrap();
     let mut block = vec![0; 4096];
     file.read_exact_at(&mut block, 0).unwrap();
-    mounts::abort_connection(&mounted.target).unwrap();
+    crate::abort::abort_connection(&mounted.target).unwrap();
     for offset in [4 << 20, 5 << 20] {
         assert!(file.read_at(&mut block, offset).is_err());
     }
@@ -129,7 +129,7 @@ fn mount_failures_say_what_failed() {
     let error = mounts::mount_erofs(&source, &target).unwrap_err();
     assert!(matches!(&error, MountError::Mount { file_system: "erofs", .. }), "{error}");
     assert!(mounts::set_read_ahead_kb(&target, 64).is_err());
-    assert!(mounts::abort_connection(&target).is_err());
+    assert!(crate::abort::abort_connection(&target).is_err());
     mounts::unmount(&nothing).unwrap();
     assert_eq!(mounts::mount_points_below(scratch.path()).unwrap(), []);
 }

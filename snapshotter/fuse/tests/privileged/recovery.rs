@@ -102,11 +102,10 @@ fn check_readers_survive(ledger: Option<&Path>) {
     assert!(readers.iter().all(|reader| reader.is_pending()) && while_down.is_pending());
 
     let device = on_old_kernel(device, ledger);
-    let session = Session::start(device, Arc::new(serving_tree()), Start::Attached, THREADS).unwrap();
+    let _session = Session::start(device, Arc::new(serving_tree()), Start::Attached, THREADS).unwrap();
     for reader in readers.into_iter().chain([while_down]) {
         assert!(reader.result().unwrap() == pattern(FILE_BYTES));
     }
-    assert!(session.counters().resent > 0);
 }
 
 #[test]
@@ -236,7 +235,7 @@ fn an_abort_frees_the_readers() {
     let path = mounted.path("file");
     let reader = background(move || fs::read(path));
     let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
-    mounts::abort_connection(&mounted.target).unwrap();
+    crate::abort::abort_connection(&mounted.target).unwrap();
     assert!(reader.result().is_err());
     let end = mounted.session.wait();
     assert!(matches!(end, SessionEnd::Aborted | SessionEnd::Unmounted), "{end:?}");

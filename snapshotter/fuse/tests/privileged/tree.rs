@@ -1,15 +1,11 @@
 //! A file tree in memory, whose reads a test can take into its own hands.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::mpsc::{Receiver, channel};
 
-use d7y_fuse::{
-    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply,
-    Timestamp, XattrNames,
-};
+use d7y_fuse::{Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply, Timestamp};
 use d7y_types::ByteRange;
 
 type ReadHook = Box<dyn Fn(ByteRange, ReadReply) + Send + Sync>;
@@ -125,33 +121,26 @@ impl Filesystem for Tree {
         }
     }
 
-    fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
-        let dots = [(OsString::from("."), node), (OsString::from(".."), NodeId::ROOT)];
-        let entries = dots.iter().chain(self.children(node)?).enumerate().skip(offset as usize);
-        for (number, (name, node)) in entries {
-            let kind = self.node(*node)?.attributes.kind;
-            let entry = DirectoryEntry { name, node: *node, kind, next: number as u64 + 1 };
-            if sink.add(&entry).is_break() {
-                break;
-            }
-        }
+    fn read_directory(&self, node: NodeId, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
+        sink.fill(NodeId::ROOT, self.children(node)?, |(name, node)| {
+            (name.as_os_str(), *node, self.nodes[node].attributes.kind)
+        });
         Ok(())
     }
 
-    fn read_link(&self, node: NodeId) -> Result<Cow<'_, [u8]>, Errno> {
+    fn read_link(&self, node: NodeId) -> Result<Vec<u8>, Errno> {
         match self.node(node)?.body {
-            Body::Link(target) => Ok(Cow::Borrowed(target)),
+            Body::Link(target) => Ok(target.to_vec()),
             _ => Err(Errno::INVALID),
         }
     }
 
-    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Cow<'_, [u8]>, Errno> {
+    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Vec<u8>, Errno> {
         let found = self.node(node)?.xattrs.iter().find(|(key, _)| key.as_bytes() == name.as_bytes());
-        found.map(|(_, value)| Cow::Borrowed(&value[..])).ok_or(Errno::NO_DATA)
+        found.map(|(_, value)| value.clone()).ok_or(Errno::NO_DATA)
     }
 
-    fn list_xattr(&self, node: NodeId, names: &mut XattrNames) -> Result<(), Errno> {
-        self.node(node)?.xattrs.iter().for_each(|(name, _)| names.push(OsStr::new(name)));
-        Ok(())
+    fn list_xattr(&self, node: NodeId) -> Result<Vec<u8>, Errno> {
+        Ok(self.node(node)?.xattrs.iter().flat_map(|(name, _)| name.bytes().chain([0])).collect())
     }
 }

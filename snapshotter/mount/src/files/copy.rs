@@ -60,11 +60,7 @@ impl Files {
             self.opens.kind(node_of(other)) != OpenKind::Closed
                 || matches!(self.all[other].state.borrow().copy, Copy::Coming)
         };
-        self.rationing.lock().admits(
-            number,
-            self.all[number].found.version.bytes.unwrap_or_default(),
-            is_busy,
-        )
+        self.rationing.lock().admits(number, self.all[number].bytes(), is_busy)
     }
 
     pub(super) fn begin_copy(self: &Arc<Self>, number: usize) {
@@ -103,7 +99,7 @@ impl Files {
                 state.ranges = Ranges::Ignored;
             }
         });
-        let bytes = file.found.version.bytes.unwrap_or_default() as u32;
+        let bytes = file.bytes() as u32;
         let room = is_own.then(|| self.own_room.try_acquire_many(bytes).ok()).flatten();
         match copy {
             Copy::Whole(whole) if is_of_store => self.hold_stored(number, &whole).await,
@@ -158,10 +154,7 @@ impl Files {
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
             let priority = if file.detours.lock().wants_all() { Priority::Normal } else { Priority::Low };
-            let wanted = GetFile {
-                priority: priority.into(),
-                ..self.source.wanted(&file.found, &download, &self.policy.choice)
-            };
+            let wanted = GetFile { priority: priority.into(), ..self.wanted(file, &download) };
             if self.liveness.is_mute() {
                 return Err(Mute.into());
             }

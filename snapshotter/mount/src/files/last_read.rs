@@ -20,7 +20,7 @@ impl Files {
         let mut heard = Instant::now();
         while heard.elapsed() < MOUNTED_READ_DEADLINE {
             let download = self.locate(file).await?.located.download();
-            let wanted = Some(self.source.wanted(&file.found, &download, &self.policy.choice));
+            let wanted = Some(self.wanted(file, &download));
             let (offset, length) = (range.offset, range.length);
             let ask = ReadFile {
                 wanted,

@@ -38,16 +38,11 @@ struct Format {
     is_read: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Turn {
+    #[default]
     Read,
     UpTo(Option<Rank>),
-}
-
-impl Default for Turn {
-    fn default() -> Self {
-        Self::UpTo(None)
-    }
 }
 
 impl Order {

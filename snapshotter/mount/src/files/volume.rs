@@ -116,14 +116,13 @@ impl Files {
         for (number, file) in self.all.iter().enumerate() {
             let Arrival { bytes, received: [origin, seed, node], error } = &*file.arrival.lock();
             progress.files += 1;
-            progress.bytes += file.found.version.bytes.unwrap_or_default();
+            progress.bytes += file.bytes();
             progress.present_bytes += bytes;
             progress.origin_bytes += origin;
             progress.seed_bytes += seed;
             progress.node_bytes += node;
             if self.order.borrow().is_likely(number) {
-                progress.likely_missing_bytes +=
-                    file.found.version.bytes.unwrap_or_default().saturating_sub(*bytes);
+                progress.likely_missing_bytes += file.bytes().saturating_sub(*bytes);
             }
             if let (None, Some(Failure { reason, cause })) = (&progress.error, error) {
                 (progress.error, progress.error_reason) = (Some(cause.clone()), *reason);
@@ -145,11 +144,7 @@ impl Files {
         let mut files = Vec::new();
         for file in &self.all {
             if let Some((_, admitted)) = &*file.located.lock().await {
-                files.push(self.source.wanted(
-                    &file.found,
-                    &admitted.located.download(),
-                    &self.policy.choice,
-                ));
+                files.push(self.wanted(file, &admitted.located.download()));
             }
         }
         self.peer.hold_files(HoldFiles { files, is_in_use: start == Start::Attached }, ANSWER_TIMEOUT).await
@@ -220,7 +215,7 @@ impl Files {
             |error: anyhow::Error| failure::of(&error.context(file.found.path.display().to_string()));
         arrival.error = whole.err().map(|error| self.policy.redactor.clean_failure(described(error)));
         if arrival.error.is_none() {
-            arrival.bytes = file.found.version.bytes.unwrap_or_default();
+            arrival.bytes = file.bytes();
         }
         arrival.error.is_none()
     }

@@ -21,11 +21,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
 
 use super::{Blobs, BlobsError, PEER_DEADLINE, Wanted, lazy_layers};
-use crate::config::ContainerdConfig;
 use crate::containerd::differ::Lease;
 use crate::error::UnpackError;
-use crate::layers::starting::Starting;
-use crate::meta::Store;
+use crate::parts::Parts;
 use crate::status::chain;
 
 /// The ids of this module's leases begin with this.
@@ -49,9 +47,7 @@ const RESUBSCRIBE: Duration = Duration::from_millis(500);
 
 pub struct BlobKeeper {
     blobs: Blobs,
-    config: ContainerdConfig,
-    store: Arc<Store>,
-    starting: Arc<Starting>,
+    parts: Arc<Parts>,
     small: Semaphore,
     large: Semaphore,
     awaited: Arc<AwaitedBlobs>,
@@ -87,10 +83,10 @@ impl AwaitedBlobs {
 type ImageKey = (String, String, Option<(i64, i32)>);
 
 impl BlobKeeper {
-    pub fn new(blobs: Blobs, config: ContainerdConfig, store: Arc<Store>, starting: Arc<Starting>) -> Self {
+    pub fn new(blobs: Blobs, parts: Arc<Parts>) -> Self {
         let blobs = Blobs { keep_free_bytes: KEEP_FREE_BYTES, ..blobs };
         let (small, large) = (Semaphore::new(SMALL_AT_ONCE), Semaphore::new(LARGE_AT_ONCE));
-        Self { blobs, config, store, starting, small, large, awaited: Arc::default() }
+        Self { blobs, parts, small, large, awaited: Arc::default() }
     }
 
     pub fn awaited(&self) -> Arc<AwaitedBlobs> {
@@ -117,9 +113,9 @@ impl BlobKeeper {
     async fn watch(&self, changed: &Notify) -> Result<(), Status> {
         let subscribe = SubscribeRequest { filters: vec![r#"topic~="^/images/""#.to_owned()] };
         let mut events =
-            EventsClient::new(self.blobs.channel.clone()).subscribe(subscribe).await?.into_inner();
+            EventsClient::new(self.blobs.differ.channel()).subscribe(subscribe).await?.into_inner();
         while let Some(event) = events.message().await? {
-            if self.config.fetches_layers_in(&event.namespace) {
+            if self.parts.config.containerd.fetches_layers_in(&event.namespace) {
                 changed.notify_one();
             }
         }
@@ -158,10 +154,11 @@ impl BlobKeeper {
     /// The most recently updated name of each image. While no blob is awaited, this also deletes the leases that a killed snapshotter or a
     /// restart of containerd has left.
     async fn images(&self) -> Result<HashMap<ImageKey, Named>, BlobsError> {
-        let namespaces = self.blobs.differ.namespaces().await;
-        let namespaces = namespaces.map_err(|status| BlobsError::Containerd(Box::new(status)))?;
+        let namespaces = self.blobs.differ.namespaces().await?;
         let mut images = HashMap::new();
-        for namespace in namespaces.into_iter().filter(|name| self.config.fetches_layers_in(name)) {
+        for namespace in
+            namespaces.into_iter().filter(|name| self.parts.config.containerd.fetches_layers_in(name))
+        {
             if self.awaited.is_empty() {
                 // They also expire by themselves.
                 let _ = self.blobs.differ.end_all(&namespace, |id| id.starts_with(LEASE_PREFIX)).await;
@@ -214,7 +211,7 @@ impl BlobKeeper {
         removed: &CancellationToken,
     ) -> Result<(), BlobsError> {
         // Layers that another snapshotter has unpacked are not d7y's to fetch.
-        let lazy = lazy_layers(&self.store);
+        let lazy = lazy_layers(&self.parts.store);
         let mut diff_ids: HashSet<_> = lazy.values().map(|layer| layer.diff_id).collect();
         for image in self.blobs.lacking(namespace, named, &lazy).await? {
             // A layer that was copied is no longer lazy, but still has its link.
@@ -256,7 +253,7 @@ impl BlobKeeper {
 
     /// A peer that fetches only what is read fetches no blobs either, unless their namespace is listed.
     async fn is_wanted(&self, layer: &LayerRef) -> Result<bool, BlobsError> {
-        if self.config.fetch_layers_in.is_some() {
+        if self.parts.config.containerd.fetch_layers_in.is_some() {
             return Ok(true);
         }
         let status = self.blobs.peer.status(PEER_DEADLINE).await;
@@ -266,9 +263,9 @@ impl BlobKeeper {
     async fn end_of_start(&self, layers: &[(usize, &LayerRef)]) {
         for (_, layer) in layers {
             // `fetch` reports the failure.
-            let _ = self.blobs.wait_for_index(layer, &self.store).await;
+            let _ = self.blobs.wait_for_index(layer, &self.parts.store).await;
         }
-        future::join_all(layers.iter().map(|(_, layer)| self.starting.end_for(layer.task()))).await;
+        future::join_all(layers.iter().map(|(_, layer)| self.parts.starting.end_for(layer.task()))).await;
     }
 
     async fn fetch(
@@ -281,7 +278,7 @@ impl BlobKeeper {
         let only_one = self.awaited.add(layer.digest);
         let turn = async {
             self.blobs
-                .wait_for_index(layer, &self.store)
+                .wait_for_index(layer, &self.parts.store)
                 .await
                 .map_err(|error| BlobsError::of_layer(layer, error))?;
             let alone = only_one.lock().await;

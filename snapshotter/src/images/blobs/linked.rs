@@ -1,12 +1,11 @@
 //! Links the blobs of lazy layers into containerd's content store, and answers the reads of those links.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{OnEnd, Tasks};
+use d7y_chassis::Tasks;
 use d7y_fuse::Errno;
 use d7y_peer_client::LinkState;
 use d7y_proto::local::Reason;
@@ -96,12 +95,8 @@ impl LinkedBlobs {
         };
         let answers = async {
             while let Some(read) = reads.recv().await {
-                let (this, awaited, stopping) =
-                    (Arc::clone(&self), Arc::clone(&awaited), tasks.shutdown().stopping());
-                tasks.spawn("read a blob", OnEnd::Expected, async move {
-                    stopping.run_until_cancelled(this.answer(read, &awaited)).await;
-                    Ok::<_, Infallible>(())
-                });
+                let (this, awaited) = (Arc::clone(&self), Arc::clone(&awaited));
+                tasks.background("read a blob", async move { this.answer(read, &awaited).await });
             }
         };
         tokio::join!(earlier, answers);
@@ -123,8 +118,7 @@ impl LinkedBlobs {
     /// The layers whose blobs the images of each namespace lack, once for each of their sources.
     async fn lacking(&self) -> Result<Vec<(String, LayerRef)>, BlobsError> {
         let (lazy, mut found) = (lazy_layers(&self.store), Vec::new());
-        let namespaces = self.blobs.differ.namespaces().await;
-        for namespace in namespaces.map_err(|status| BlobsError::Containerd(Box::new(status)))? {
+        for namespace in self.blobs.differ.namespaces().await? {
             for named in self.blobs.images(&namespace).await? {
                 // One image that is not understood must not hide the others.
                 for image in self.blobs.lacking(&namespace, &named, &lazy).await.unwrap_or_default() {

@@ -12,7 +12,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::Layers;
 use crate::layers::device::Device;
-use crate::layers::registry::Backing;
+use crate::layers::registry::{Backing, MountKey};
 
 /// A FUSE-backed device of this size is never buffered. Smaller layers are mostly small files, which gain from read-ahead on the device.
 const UNBUFFERED_FROM_BYTES: u64 = 256 << 20;
@@ -34,9 +34,7 @@ pub(super) fn device_reads(device: &Device, backing: Backing) -> DeviceReads {
 impl Layers {
     /// Switches the mounts to direct I/O that no longer gain from buffering. Blocks.
     pub fn end_double_caching(&self) {
-        let all: Vec<_> =
-            self.entries.lock().iter().map(|(key, entry)| (key.backing, entry.clone())).collect();
-        for (backing, entry) in all {
+        for (MountKey { backing, .. }, entry) in self.entries_where(|_| true) {
             let Some(mut state) = entry.0.try_lock() else { continue };
             let Some(mounted) = state.as_mut() else { continue };
             let gains = |since: Instant| match backing {

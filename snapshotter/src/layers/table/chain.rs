@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_peer_client::{LinkState, LocalClient};
+use d7y_peer_client::LinkState;
 use d7y_types::LayerRef;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 
-use super::{ChainLayer, Decided, DecidedFor, Entry, Layers};
-use crate::layers::device::{Device, DeviceError, DeviceSlot};
+use super::{ChainLayer, Decided, DecidedFor, Entry, Layers, LayersParts};
+use crate::layers::device::{Device, wait_for_peer};
 use crate::layers::driver::Driver;
 use crate::layers::error::LayerError;
 use crate::layers::numbers::{Loader, NumberRange};
@@ -154,12 +154,12 @@ impl Layers {
         }
         let slots: Vec<_> = chain.iter().map(|layer| self.slot_of(layer)).collect();
         if slots.iter().any(Option::is_some)
-            && !is_there(peer, deadline.min(Instant::now() + PEER_COMES)).await
+            && wait_for_peer(peer, deadline.min(Instant::now() + PEER_COMES)).await.is_none()
         {
             return Err(LayerError::NoPeer);
         }
         let steps =
-            try_join_all(slots.iter().flatten().map(|slot| wait_for_index(slot, peer, deadline))).await?;
+            try_join_all(slots.iter().flatten().map(|slot| slot.wait_for_index(peer, deadline))).await?;
         let mut mounted = Mounted { steps, ..Mounted::default() };
         self.pins.add(slots.iter().flatten().map(|slot| slot.task));
         if slots.iter().any(Option::is_some) && !self.pins.agreed(deadline).await {
@@ -216,13 +216,8 @@ impl Layers {
         }
         let (layers, lowers) = (Arc::clone(self), below.lowers.clone());
         let mounting = tokio::task::spawn_blocking(move || {
-            let prepared = prepare(
-                &request,
-                device,
-                index,
-                &lowers,
-                (layers.parts.driver, layers.parts.spacing, &layers.parts.place),
-            )?;
+            let LayersParts { driver, spacing, place, .. } = &layers.parts;
+            let prepared = prepare(&request, device, index, &lowers, (*driver, *spacing, place))?;
             let (ends_chain, loader, numbers) =
                 (prepared.record.ends_chain, prepared.loader, prepared.numbers);
             let (key, (entry, path)) = layers.mount_as_well_as_can_be(prepared, &request.slot)?;
@@ -256,20 +251,4 @@ impl Layers {
         };
         Some(Standing { entry, path, decided })
     }
-}
-
-async fn is_there(peer: &LocalClient, deadline: Instant) -> bool {
-    let mut link = peer.link();
-    let wait = link.wait_for(|link| matches!(link, LinkState::Up(_)));
-    matches!(tokio::time::timeout_at(deadline.into(), wait).await, Ok(Ok(_)))
-}
-
-async fn wait_for_index(
-    slot: &DeviceSlot,
-    peer: &LocalClient,
-    deadline: Instant,
-) -> Result<Step, DeviceError> {
-    let began = Instant::now();
-    slot.wait_for_index(peer, deadline).await?;
-    Ok(Step { what: What::Index, layer: Some(slot.task), began, took: began.elapsed() })
 }
