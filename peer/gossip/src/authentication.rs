@@ -1,5 +1,7 @@
 //! Authenticates datagrams with keyed BLAKE3, and detects replays by sequence number. Neither depends on a clock.
 
+use std::num::NonZeroUsize;
+
 use lru::LruCache;
 
 use crate::Rejection;
@@ -26,29 +28,23 @@ impl Keyring {
     }
 
     pub(crate) fn append_tag(&self, datagram: &mut Vec<u8>) {
-        let tag = self.keys.first().map_or(0, |key| tag(key, datagram));
-        datagram.extend(tag.to_be_bytes());
+        let hash = self.keys.first().map_or([0; 32], |key| blake3::keyed_hash(key, datagram).into());
+        datagram.extend_from_slice(&hash[..TAG_BYTES]);
     }
 
     /// Returns the datagram without its tag.
     pub(crate) fn verify<'a>(&self, datagram: &'a [u8]) -> Result<&'a [u8], Rejection> {
         let (signed, found) = datagram.split_last_chunk::<TAG_BYTES>().ok_or(Rejection::Malformed)?;
-        // `blake3::Hash` compares in constant time.
-        let padded = |tag: u128| {
-            let mut bytes = [0; 32];
-            bytes[..TAG_BYTES].copy_from_slice(&tag.to_be_bytes());
-            blake3::Hash::from_bytes(bytes)
+        let is_signed_with = |key: &[u8; 32]| {
+            // `blake3::Hash` compares in constant time. The rest of the hash pads the tag to that length.
+            let expected = blake3::keyed_hash(key, signed);
+            let mut padded = *expected.as_bytes();
+            padded[..TAG_BYTES].copy_from_slice(found);
+            expected == padded
         };
-        let found = padded(u128::from_be_bytes(*found));
-        let is_valid = self.accepts_all || self.keys.iter().any(|key| padded(tag(key, signed)) == found);
+        let is_valid = self.accepts_all || self.keys.iter().any(is_signed_with);
         is_valid.then_some(signed).ok_or(Rejection::Forged)
     }
-}
-
-fn tag(key: &[u8; 32], signed: &[u8]) -> u128 {
-    let mut tag = [0; TAG_BYTES];
-    tag.copy_from_slice(&blake3::keyed_hash(key, signed).as_bytes()[..TAG_BYTES]);
-    u128::from_be_bytes(tag)
 }
 
 /// Accepts each sequence number of a sender's run once. It tolerates reordering within the last 64 numbers.
@@ -63,14 +59,11 @@ struct SequenceWindow {
 
 impl ReplayFilter {
     pub fn new() -> Self {
-        // A bounded cache would allocate its whole table at once.
-        Self(LruCache::unbounded())
+        // `LruCache::new` would allocate its whole table at once.
+        Self(LruCache::sparse(NonZeroUsize::new(MAX_RECORDS).expect("not zero")))
     }
 
     pub fn admit(&mut self, run: u64, sequence: u64) -> Result<(), Rejection> {
-        if self.0.len() >= MAX_RECORDS && !self.0.contains(&run) {
-            self.0.pop_lru();
-        }
         let window = self.0.get_or_insert_mut(run, SequenceWindow::default);
         if sequence > window.newest {
             window.received = shifted(window.received, sequence - window.newest);
