@@ -1,7 +1,8 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::config::HumanDuration;
@@ -106,15 +107,6 @@ impl RegistryConfig {
 pub enum Scheme {
     Https,
     Http,
-}
-
-impl Scheme {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Https => "https",
-            Self::Http => "http",
-        }
-    }
 }
 
 /// How long to wait for what. Written as `30s`, `2m`.
@@ -271,13 +263,11 @@ impl OriginConfig {
         Self { docker_config, certs_directory: none, file_roots, is_for_tenant: true, ..self }
     }
 
-    pub(crate) fn tenant_hosts(&self) -> Option<impl Iterator<Item = &String>> {
-        self.is_for_tenant.then(|| self.hosts())
-    }
-
-    /// All that it names.
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &String> {
-        self.registries.iter().flat_map(|entry| std::iter::once(&entry.host).chain(&entry.mirrors))
+    /// All hosts that it names, in lower case.
+    pub(crate) fn hosts(&self) -> Arc<BTreeSet<String>> {
+        let named =
+            self.registries.iter().flat_map(|entry| std::iter::once(&entry.host).chain(&entry.mirrors));
+        Arc::new(named.map(|host| host.to_ascii_lowercase()).collect())
     }
 }
 

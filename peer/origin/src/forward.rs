@@ -18,12 +18,12 @@ use hyper_util::client::legacy::{self, Client};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
-use crate::config::{ConfigError, ConfigFault, OriginConfig, RetryConfig};
+use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::error::{OriginError, Wait};
 use crate::file::{DirectFile, SignedUrl};
 use crate::net::addresses::{Reach, refused};
 use crate::net::{
-    AGENT, BudgetTurns, Patience, Payload, Proxies, ProxyConnector, StreamedBody, Trust, connector, pool,
+    AGENT, BudgetTurns, Patience, Payload, ProxyConnector, StreamedBody, Trust, connector, pool,
     unless_stranded, unreachable_host,
 };
 use crate::origin::{Origin, missing_ca, own_variable};
@@ -64,7 +64,7 @@ impl Origin {
     /// # Errors
     /// A file of certificate authorities cannot be read any more.
     pub fn forwarder(&self) -> Result<Forwarder, ConfigError> {
-        self.forwarder_within(Reach::of(self.config.tenant_hosts())).map_err(|fault| ConfigError(vec![fault]))
+        self.forwarder_within(Reach::of(&self.config))
     }
 
     /// A forwarder for others: no address of this machine, of its link or of a cloud's metadata is reached, unless the
@@ -73,26 +73,22 @@ impl Origin {
     /// # Errors
     /// As [`Self::forwarder`].
     pub fn guarded_forwarder(&self) -> Result<Forwarder, ConfigError> {
-        self.forwarder_within(Reach::elsewhere(self.config.hosts())).map_err(|fault| ConfigError(vec![fault]))
+        self.forwarder_within(Reach::Elsewhere(self.config.hosts()))
     }
 
     /// True if `origin.registries` lists the host of this URL.
     pub fn lists_host_of(&self, url: &str) -> bool {
-        url.parse().is_ok_and(|url| Reach::public(self.config.hosts()).is_free(&url))
+        url.parse().is_ok_and(|url| Reach::Public(self.config.hosts()).is_free(&url))
     }
 
     /// A forwarder that reaches the hosts from which a file with this access may be read.
     pub(crate) fn forwarder_for(&self, access: &FileAccess) -> Result<Arc<Forwarder>, OriginError> {
-        let reach = match access.of_stranger {
-            true if access.of_pod => Reach::public(self.config.hosts()),
-            true => Reach::guarded(self.config.hosts()),
-            false => Reach::of(self.config.tenant_hosts()),
-        };
+        let reach = access.reach(&self.config).unwrap_or_else(|| Reach::of(&self.config));
         self.forwarder_within(reach).map(Arc::new).map_err(|_| missing_ca())
     }
 
-    fn forwarder_within(&self, reach: Reach) -> Result<Forwarder, ConfigFault> {
-        let proxies = Arc::new(Proxies::clone(&self.fetcher.transport.proxies).within(reach));
+    fn forwarder_within(&self, reach: Reach) -> Result<Forwarder, ConfigError> {
+        let proxies = self.fetcher.transport.proxies.within(reach);
         let connector = connector(&self.config.timeouts, &proxies);
         let (default, with_own_ca) =
             Trust::system().clients(&self.config.registries, |tls| Clients::new(&tls, &connector))?;
@@ -217,12 +213,8 @@ impl Forwarder {
             let (budgets, memory) = (self.budgets.clone(), self.memory.clone());
             Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, budgets, memory).ok()
         };
-        Ok(DirectFile::relayed(
-            self.direct.get_or_init(make).as_ref().ok_or_else(missing_ca)?,
-            file,
-            access,
-            url,
-        ))
+        let origin = self.direct.get_or_init(make).as_ref().ok_or_else(missing_ca)?;
+        Ok(DirectFile::relayed(origin, file, access, url))
     }
 
     /// Any number of attempts, within `origin.timeouts.noProgress`.

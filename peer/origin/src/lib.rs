@@ -43,7 +43,7 @@ pub use forward::Forwarder;
 pub use hub::name::RepositoryName;
 pub use hub::pages::{HubEntry, HubListing, LISTING_TIMEOUT};
 pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
-pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
+pub use hub::{HUGGING_FACE, Hub, HubFile, MAX_GIT_FILE_BYTES, MODELSCOPE, Resolved};
 pub use hyper::body::Incoming;
 pub use net::{BudgetTurns, Contact, Delegate, DelegatedRequest, DelegatedResponse, HostStats, StreamedBody};
 pub use net::{parsed_json_bytes, read_bounded, redirect::keeps_credentials, retry_after};

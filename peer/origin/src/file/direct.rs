@@ -150,15 +150,18 @@ impl DirectFile {
     }
 
     fn open(&self, url: &str, extent: Extent, from: u64) -> Result<Parts, OriginError> {
-        let origin = match extent {
-            Extent::OneResponse => return Ok(placed(self.origin.open_url(url, &self.access)?, 0)),
-            Extent::Whole | Extent::Range(_) | Extent::Part(_) => self.origin.origin_of(url, &self.access)?,
+        if matches!(extent, Extent::OneResponse) {
+            return Ok(placed(self.origin.open_url(url, &self.access)?, 0));
+        }
+        let origin = match self.origin.origin_of(url, &self.access)? {
+            OfOrigin::Web(client) => OfOrigin::Web(self.prepare(client)),
+            tree => tree,
         };
         let version = self.file.version.clone();
         Ok(match (origin, extent) {
             // Without the digest, because the reader of a range cannot check it.
             (OfOrigin::Web(client), Extent::Range(range) | Extent::Part(range)) => {
-                let read = WebRead::of_range(self.prepare(client), version, from..range.end());
+                let read = WebRead::of_range(client, version, from..range.end());
                 let read = if matches!(extent, Extent::Part(_)) { read.into_memory() } else { read };
                 // The parts begin before `from` if the origin ignores the range.
                 let next = async |mut it: Box<Resumed<WebRead>>| {
@@ -169,11 +172,7 @@ impl DirectFile {
             (OfOrigin::Tree(client), Extent::Range(range) | Extent::Part(range)) => {
                 placed(client.stream(version, from..range.end()), from)
             }
-            (OfOrigin::Web(client), _) => placed(
-                OfOrigin::Web(self.prepare(client)).download(&self.file, from, RangeUse::default()),
-                from,
-            ),
-            (tree, _) => placed(tree.download(&self.file, from, RangeUse::default()), from),
+            (origin, _) => placed(origin.download(&self.file, from, RangeUse::default()), from),
         })
     }
 

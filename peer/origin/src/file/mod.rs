@@ -21,11 +21,11 @@ use url::Url;
 
 use crate::error::{OriginError, TreeFault};
 use crate::file::urls::tree_url;
-use crate::net::{Paused, connector, host_and_port};
+use crate::net::addresses::Connector;
+use crate::net::{Paused, host_and_port};
 use crate::origin::Origin;
 use crate::read::ranged::{BodyStream, RangeUse};
 use crate::tree::client::{Listed, TreeClient, TreePath, not_seen};
-use crate::tree::dialogue::timed;
 use crate::tree::ftp::FtpPath;
 use crate::tree::sftp::SftpPath;
 use crate::tree::tree_url::TreeProtocol;
@@ -150,32 +150,20 @@ impl Origin {
         let ((url, _), timeouts) = (tree_url(protocol, url)?, &self.config.timeouts);
         let path: Box<dyn TreePath> = match protocol {
             TreeProtocol::Disk => Box::new(self.file_roots.find(&url, timeouts.short_idle())?),
-            TreeProtocol::WebHdfs(scheme) => Box::new(HdfsPath::new(
-                self.file_client(&HdfsPath::endpoint(scheme, &url), access)?,
-                url.clone(),
-            )),
-            TreeProtocol::Sftp => {
-                timed(SftpPath::new(url.clone(), &access.headers, timeouts.short_idle())?, &url, timeouts)
+            TreeProtocol::WebHdfs(scheme) => {
+                let client = self.file_client(&HdfsPath::endpoint(scheme, &url), access)?;
+                Box::new(HdfsPath::new(client, url.clone()))
             }
+            TreeProtocol::Sftp => Box::new(SftpPath::new(url.clone(), &access.headers, timeouts)?),
             TreeProtocol::Ftp(tls) => {
-                let proxies = if access.of_pod {
-                    self.for_pods()?.fetcher.transport.proxies.clone()
-                } else if access.of_stranger {
-                    self.guarded_proxies()
-                } else {
-                    self.fetcher.transport.proxies.clone()
-                };
-                let connector = connector(timeouts, &proxies).tcp;
-                timed(
-                    FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config),
-                    &url,
-                    timeouts,
-                )
+                let own = &self.fetcher.transport.proxies.reach;
+                let reach = access.reach(&self.config).unwrap_or_else(|| own.clone());
+                let connector = Connector::new(reach, timeouts.connect.get());
+                Box::new(FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config))
             }
         };
-        let (retry, no_progress, of_stranger) =
-            (self.retry.clone(), timeouts.no_progress.get(), access.of_stranger);
-        Ok(OfOrigin::Tree(TreeClient { path, url, retry, no_progress, of_stranger }))
+        let (patience, of_stranger) = (self.patience(), access.of_stranger);
+        Ok(OfOrigin::Tree(TreeClient { path, url, patience, of_stranger }))
     }
 
     fn file_client(&self, url: &str, access: &FileAccess) -> Result<FileClient, OriginError> {

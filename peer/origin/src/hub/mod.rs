@@ -32,7 +32,7 @@ pub const HUGGING_FACE: &str = "https://huggingface.co";
 pub const MODELSCOPE: &str = "https://modelscope.cn";
 const LFS_JSON: &str = "application/vnd.git-lfs+json";
 /// The hub keeps larger files in Git LFS.
-const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
+pub const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
 
 #[derive(Debug, Clone)]
 pub struct Hub {

@@ -98,9 +98,7 @@ impl Publisher<'_> {
         content: Vec<u8>,
     ) -> Result<(Pushed, bool), OriginError> {
         let pushed = Pushed::of(&content);
-        self.push_unless_there(name, pushed, Payload::Held(content.into()))
-            .await
-            .map(|was_there| (pushed, was_there))
+        Ok((pushed, self.push_unless_there(name, pushed, Payload::Held(content.into())).await?))
     }
 
     /// The same for a blob in a file, whose digest and length the caller knows.

@@ -12,7 +12,8 @@ use serde::Deserialize;
 pub(crate) const MAX_LAYERS: usize = 500;
 
 /// The platform that an image runs on: `linux/amd64`, `linux/arm64/v8`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default)]
 pub struct Platform {
     pub os: String,
     pub architecture: String,
@@ -33,10 +34,10 @@ pub(super) enum Document {
 #[derive(Debug, Deserialize)]
 pub(super) struct IndexEntry {
     pub digest: Sha256Digest,
-    platform: Option<PlatformJson>,
+    platform: Option<Platform>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug)]
 pub(super) struct Manifest {
     pub config: Descriptor,
     pub layers: Vec<Descriptor>,
@@ -51,15 +52,6 @@ pub(super) struct Descriptor {
     pub digest: Sha256Digest,
     pub size: u64,
     pub annotations: Option<HashMap<String, String>>,
-}
-
-#[derive(Debug, Deserialize)]
-struct PlatformJson {
-    #[serde(default)]
-    os: String,
-    #[serde(default)]
-    architecture: String,
-    variant: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -84,7 +76,7 @@ impl IndexEntry {
 
 /// True when an image with this config is for the platform; one that names none is for any.
 pub(super) fn runs_on(config: &[u8], wanted: &Platform) -> bool {
-    let Ok(of) = serde_json::from_slice::<PlatformJson>(config) else { return false };
+    let Ok(of) = serde_json::from_slice::<Platform>(config) else { return false };
     (of.os.is_empty() || of.os == wanted.os)
         && (of.architecture.is_empty() || of.architecture == wanted.architecture)
         && (wanted.variant.is_none() || of.variant.is_none() || of.variant == wanted.variant)
@@ -92,7 +84,7 @@ pub(super) fn runs_on(config: &[u8], wanted: &Platform) -> bool {
 
 /// The operating system and architecture that a config names.
 pub(super) fn platform_of(config: &[u8]) -> Option<Platform> {
-    let of = serde_json::from_slice::<PlatformJson>(config).ok()?;
+    let of = serde_json::from_slice::<Platform>(config).ok()?;
     format!("{}/{}", of.os, of.architecture).parse().ok()
 }
 
@@ -103,20 +95,16 @@ struct RootFs {
 
 impl Document {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let document: DocumentJson = serde_json::from_slice(bytes).ok()?;
-        match document {
-            DocumentJson { manifests: Some(entries), .. } => Some(Self::Index(entries)),
-            DocumentJson { config: Some(config), layers: Some(layers), annotations, .. }
-                if layers.len() <= MAX_LAYERS =>
-            {
-                Some(Self::Manifest(Manifest {
-                    config,
-                    layers,
-                    annotations: annotations.unwrap_or_default(),
-                }))
-            }
-            _ => None,
+        let DocumentJson { manifests, config, layers, annotations } = serde_json::from_slice(bytes).ok()?;
+        if let Some(entries) = manifests {
+            return Some(Self::Index(entries));
         }
+        let layers = layers.filter(|layers| layers.len() <= MAX_LAYERS)?;
+        Some(Self::Manifest(Manifest {
+            config: config?,
+            layers,
+            annotations: annotations.unwrap_or_default(),
+        }))
     }
 }
 
@@ -178,10 +166,7 @@ pub(super) fn choose<'a>(entries: &'a [IndexEntry], wanted: &Platform) -> Option
 /// The platforms of an index, as text for the error that says that the wanted one is missing.
 pub(super) fn platforms(entries: &[IndexEntry]) -> String {
     let known = entries.iter().filter_map(|entry| entry.platform.as_ref());
-    let names = known.filter(|of| !of.os.is_empty() && of.os != "unknown").map(|of| {
-        let variant = of.variant.as_ref().map(|variant| format!("/{variant}")).unwrap_or_default();
-        format!("{}/{}{variant}", of.os, of.architecture)
-    });
+    let names = known.filter(|of| !of.os.is_empty() && of.os != "unknown").map(Platform::to_string);
     let names: Vec<_> = names.take(16).collect();
     let text =
         if names.is_empty() { "no manifest that states its platform".to_owned() } else { names.join(", ") };

@@ -3,11 +3,9 @@ use std::str::FromStr;
 
 use d7y_types::Sha256Digest;
 
-use crate::registry::endpoints::{check_repository, parse_host};
+use crate::registry::endpoints::{HUB, check_repository, parse_host};
 use crate::registry::providers::covers;
 
-/// The registry of names without a host, as in docker.
-const HUB: &str = "docker.io";
 /// The tag of names without one.
 const LATEST: &str = "latest";
 /// Distribution specification, "Pulling manifests": `[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}`.
@@ -108,9 +106,7 @@ impl ImageName {
         let tag_is_sound = tag.len() <= MAX_TAG_CHARS
             && tag.starts_with(word)
             && tag.chars().all(|c| word(c) || c == '.' || c == '-');
-        tag_is_sound
-            && parse_host(&self.registry, crate::Scheme::Https).is_some()
-            && check_repository(&self.repository).is_ok()
+        tag_is_sound && parse_host(&self.registry).is_some() && check_repository(&self.repository).is_ok()
     }
 }
 

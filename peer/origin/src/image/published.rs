@@ -8,13 +8,11 @@
 
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method};
 use serde_json::json;
-use sha2::{Digest, Sha256};
-use url::Url;
 
 use super::documents::Document;
-use crate::error::{OriginError, Speaker};
+use crate::error::OriginError;
 use crate::net::redirect::location;
 use crate::net::{Ask, Patience, Payload, Reply};
 use crate::origin::Origin;
@@ -27,6 +25,7 @@ pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const ARTIFACT: &str = "application/vnd.d7y.index.config.v1+json";
 const INDEX: &str = "application/vnd.d7y.index.v1";
 const PACK: &str = "application/vnd.d7y.pack.v1";
+const BLOB: &str = "application/octet-stream";
 
 /// A blob that the registry has.
 #[derive(Debug, Clone, Copy)]
@@ -37,16 +36,8 @@ pub struct Pushed {
 
 impl Pushed {
     pub(super) fn of(content: &[u8]) -> Self {
-        Self { digest: Sha256Digest(Sha256::digest(content).into()), bytes: content.len() as u64 }
+        Self { digest: Sha256Digest::of(content), bytes: content.len() as u64 }
     }
-}
-
-/// One request of a push (distribution specification, "Push").
-struct Upload<'a> {
-    method: Method,
-    url: Url,
-    media_type: &'static str,
-    body: &'a Payload,
 }
 
 /// A layer may be in many images, and a seed is asked for layers: the artifact is found by the layer alone.
@@ -136,32 +127,28 @@ impl Publisher<'_> {
         body: &Payload,
         patience: &mut Patience,
     ) -> Result<(), OriginError> {
-        let url = target.endpoint.url(target.repository, object);
-        let mut put = Upload { method: Method::PUT, url, media_type: MANIFEST, body };
+        let (client, mut url) = (&target.endpoint.client, target.endpoint.url(target.repository, object));
         if let Object::Blob(digest) = object {
-            put.media_type = "application/octet-stream";
-            let url = put.url.join("uploads/").expect("a relative path");
-            let Reply { headers, host, .. } = self
-                .upload(
-                    target,
-                    Upload { method: Method::POST, url: url.clone(), body: &Payload::NONE, ..put },
-                    patience,
-                )
-                .await?;
-            put.url = location(&url, &headers).map_err(|fault| OriginError::Redirect { host, fault })?;
-            put.url.query_pairs_mut().append_pair("digest", &digest.to_string());
+            let uploads = url.join("uploads/").expect("a relative path");
+            let post = Ask { method: Method::POST, ..Ask::get(client, &uploads) };
+            let Reply { headers, host, .. } = self.upload(target, post, BLOB, patience).await?;
+            url = location(&uploads, &headers).map_err(|fault| OriginError::Redirect { host, fault })?;
+            url.query_pairs_mut().append_pair("digest", &digest.to_string());
         }
-        self.upload(target, put, patience).await.map(drop)
+        let media_type = if matches!(object, Object::Blob(_)) { BLOB } else { MANIFEST };
+        let put = Ask { method: Method::PUT, body: body.clone(), ..Ask::get(client, &url) };
+        self.upload(target, put, media_type, patience).await.map(drop)
     }
 
-    /// Answers one challenge, which names the right to push.
+    /// Sends one request of a push (distribution specification, "Push"). Answers one challenge, which names the right to push.
     async fn upload(
         &self,
         target: Target<'_>,
-        upload: Upload<'_>,
+        ask: Ask<'_>,
+        media_type: &'static str,
         patience: &mut Patience,
     ) -> Result<Reply, OriginError> {
-        let (tokens, is_registry) = (&self.origin.fetcher.tokens, target.endpoint.owns(&upload.url));
+        let (tokens, is_registry) = (&self.origin.fetcher.tokens, target.endpoint.owns(ask.url));
         let (mut authorization, mut may_renew) = (tokens.current(target), is_registry);
         loop {
             let mut headers = tokens.own_headers(target);
@@ -169,23 +156,17 @@ impl Publisher<'_> {
             if !is_registry {
                 headers.clear();
             }
-            headers.extend([
-                (CONTENT_TYPE, HeaderValue::from_static(upload.media_type)),
-                (CONTENT_LENGTH, upload.body.bytes().into()),
-            ]);
-            let (method, body) = (upload.method.clone(), upload.body.clone());
-            let ask = Ask { method, headers, body, ..Ask::get(&target.endpoint.client, &upload.url) };
-            let reply = self.origin.fetcher.transport.send(ask, patience).await?;
-            match Challenge::choose(&reply.headers) {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+            headers.insert(CONTENT_LENGTH, ask.body.bytes().into());
+            let reply = self.origin.fetcher.transport.send(Ask { headers, ..ask.clone() }, patience).await?;
+            match Challenge::of(&reply) {
                 _ if reply.status.is_success() => return Ok(reply),
-                Some(challenge)
-                    if reply.status == StatusCode::UNAUTHORIZED && std::mem::take(&mut may_renew) =>
-                {
+                Some(challenge) if std::mem::take(&mut may_renew) => {
                     drop(reply);
                     authorization =
                         Some(tokens.renew(target, &challenge, authorization.as_ref(), patience).await?);
                 }
-                _ => return Err(refusal(target, Speaker::Registry, reply, patience).await),
+                _ => return Err(refusal(target, reply, patience).await),
             }
         }
     }

@@ -1,7 +1,6 @@
 use std::collections::{HashMap, HashSet};
 
 use d7y_types::{Compression, Format, LayerRef, MediaTypeError, Sha256Digest};
-use sha2::{Digest, Sha256};
 
 use super::documents::{self, Descriptor, Document, Manifest, Platform};
 use super::name::{ImageName, Version};
@@ -177,7 +176,7 @@ impl Origin {
                 }
                 other => other?,
             };
-            let digest = Sha256Digest(Sha256::digest(&bytes).into());
+            let digest = Sha256Digest::of(&bytes);
             if matches!(version, Version::Digest(wanted) if *wanted != digest) {
                 return Err(ImageError::Digest { image: name.to_string(), document });
             }
@@ -227,7 +226,7 @@ impl Origin {
             while let Some(part) = stream.next().await {
                 bytes.extend_from_slice(&part?);
             }
-            if Sha256Digest(Sha256::digest(&bytes).into()) != descriptor.digest {
+            if Sha256Digest::of(&bytes) != descriptor.digest {
                 return Err(ImageError::Digest { image: name.to_string(), document });
             }
             Ok(bytes)

@@ -27,6 +27,8 @@ use tokio::time::{Instant, timeout};
 use tower::Service;
 use url::{Host, Url};
 
+use crate::config::OriginConfig;
+
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Finds a lost connection within a minute, long before a silent download times out.
@@ -60,11 +62,11 @@ pub(crate) enum Reach {
     #[default]
     Anybody,
     /// Not what only this machine or this link has, except the hosts that the configuration names.
-    Guarded { named: Arc<BTreeSet<String>> },
+    Guarded(Arc<BTreeSet<String>>),
     /// The same, and not this machine under any other address either: a firewall may close its ports to the one who asks.
-    Elsewhere { named: Arc<BTreeSet<String>> },
+    Elsewhere(Arc<BTreeSet<String>>),
     /// The same, and no private network: a NetworkPolicy may close that to the pod whose author asks.
-    Public { named: Arc<BTreeSet<String>> },
+    Public(Arc<BTreeSet<String>>),
 }
 
 /// A host that may not be reached.
@@ -75,31 +77,18 @@ pub(crate) struct Refused {
 }
 
 impl Reach {
-    /// `named` are hosts as image names have them.
-    pub fn guarded<'a>(named: impl Iterator<Item = &'a String>) -> Self {
-        Self::Guarded { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
-    }
-
-    pub fn elsewhere<'a>(named: impl Iterator<Item = &'a String>) -> Self {
-        Self::Elsewhere { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
-    }
-
-    pub fn public<'a>(named: impl Iterator<Item = &'a String>) -> Self {
-        Self::Public { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
-    }
-
-    /// `tenant_hosts` are the hosts that the configuration names, if a pod's author chooses the URLs.
-    pub fn of<'a>(tenant_hosts: Option<impl Iterator<Item = &'a String>>) -> Self {
-        tenant_hosts.map_or(Self::Anybody, Self::public)
+    /// The reach of the configuration's own user, who may be a pod's author.
+    pub fn of(config: &OriginConfig) -> Self {
+        if config.is_for_tenant { Self::Public(config.hosts()) } else { Self::Anybody }
     }
 
     /// True when a host that the configuration does not name may not be reached at this address.
     fn refuses(&self, address: IpAddr) -> io::Result<bool> {
         Ok(match self {
             Self::Anybody => false,
-            Self::Guarded { .. } => is_refused(address),
-            Self::Public { .. } if is_private(address) => true,
-            Self::Elsewhere { .. } | Self::Public { .. } => {
+            Self::Guarded(_) => is_refused(address),
+            Self::Public(_) if is_private(address) => true,
+            Self::Elsewhere(_) | Self::Public(_) => {
                 is_refused(address) || is_local(address)? || is_local(unwrapped(address))?
             }
         })
@@ -107,7 +96,7 @@ impl Reach {
 
     /// True when nothing is guarded, or `uri` leads to a host that the configuration names: with this port, or without one.
     pub fn is_free(&self, uri: &Uri) -> bool {
-        let (Self::Guarded { named } | Self::Elsewhere { named } | Self::Public { named }) = self else {
+        let (Self::Guarded(named) | Self::Elsewhere(named) | Self::Public(named)) = self else {
             return true;
         };
         let host = uri.host().unwrap_or_default().to_ascii_lowercase();
@@ -226,7 +215,7 @@ impl Connector {
             return Ok(());
         }
         self.check(uri)?;
-        if matches!(self.reach, Reach::Elsewhere { .. } | Reach::Public { .. }) {
+        if matches!(self.reach, Reach::Elsewhere(_) | Reach::Public(_)) {
             let host = uri.host().unwrap_or_default();
             let found = unless_unanswered(host, tokio::net::lookup_host((host, 0))).await;
             for address in found.into_iter().flatten().flatten().map(|found| found.ip()) {
@@ -246,7 +235,7 @@ impl Connector {
             let host = (uri.host().unwrap_or_default().to_owned(), 0);
             let is_resolved = is_free && tokio::net::lookup_host(host).await.is_ok();
             match if is_resolved { None } else { services::address_of(&uri).await } {
-                Some(address) if matches!(self.reach, Reach::Public { .. }) && !is_free => {
+                Some(address) if matches!(self.reach, Reach::Public(_)) && !is_free => {
                     return Err(Refused { address: address.ip() }.into());
                 }
                 // With IPVS the address is also this machine's, but the kernel forwards the Service's own ports.
@@ -319,6 +308,12 @@ pub(crate) fn refused(error: &(dyn Error + 'static)) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::RegistryConfig;
+
+    fn naming(hosts: &[&str]) -> OriginConfig {
+        let registries = hosts.iter().copied().map(RegistryConfig::new).collect();
+        OriginConfig { registries, ..OriginConfig::default() }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn unanswered_lookup_is_not_repeated_for_a_while() {
@@ -382,8 +377,8 @@ mod tests {
 
     #[test]
     fn a_pod_reaches_a_private_network_only_at_a_named_host() {
-        let named = ["10.0.0.7:9000".to_owned()];
-        let (pod, proxy) = (Reach::of(Some(named.iter())), Reach::elsewhere(named.iter()));
+        let config = naming(&["10.0.0.7:9000"]).for_tenant();
+        let (pod, proxy) = (Reach::of(&config), Reach::Elsewhere(config.hosts()));
         for (address, is_private) in [
             ("10.0.0.7", true),
             ("172.31.255.1", true),
@@ -402,8 +397,8 @@ mod tests {
 
     #[test]
     fn named_hosts_are_free() {
-        let named = ["Registry.Local:5000", "127.0.0.1:6000", "localhost", "[::1]:7"].map(str::to_owned);
-        let reach = Reach::guarded(named.iter());
+        let config = naming(&["Registry.Local:5000", "127.0.0.1:6000", "localhost", "[::1]:7"]);
+        let reach = Reach::Guarded(config.hosts());
         for (uri, expected) in [
             ("http://registry.local:5000/v2/", true),
             ("http://registry.local/v2/", false),

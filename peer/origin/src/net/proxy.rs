@@ -96,8 +96,8 @@ impl Proxies {
         Self { https: self.https.filter(is_other), http: self.http.filter(is_other), ..self }
     }
 
-    pub fn within(self, reach: Reach) -> Self {
-        Self { reach, ..self }
+    pub fn within(&self, reach: Reach) -> Arc<Self> {
+        Arc::new(Self { reach, ..self.clone() })
     }
 
     /// The proxy to a host, if there is one on the way. Never to this machine itself, or to a Service of its cluster.

@@ -13,7 +13,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
 };
 
-use crate::config::{CaFileError, ConfigFault, RegistryConfig};
+use crate::config::{CaFileError, ConfigError, ConfigFault, RegistryConfig};
 
 /// More than any bundle of authorities in use (Debian's is 220 KiB): a wrong path must not fill the memory.
 const MAX_CA_FILE_BYTES: u64 = 4 << 20;
@@ -92,12 +92,13 @@ impl Trust {
         &self,
         registries: &[RegistryConfig],
         make: impl Fn(ClientConfig) -> C,
-    ) -> Result<(C, HashMap<String, C>), ConfigFault> {
-        let client = |trust: Self| trust.client_config().map(&make).map_err(ConfigFault::Tls);
+    ) -> Result<(C, HashMap<String, C>), ConfigError> {
+        let failed = |error| ConfigError(vec![ConfigFault::Tls(error)]);
+        let client = |trust: Self| trust.client_config().map(&make).map_err(failed);
         let mut with_own_ca = HashMap::new();
         for RegistryConfig { host, ca_file, .. } in registries {
             let Some(path) = ca_file else { continue };
-            let unusable = |source| ConfigFault::CaFile { host: host.clone(), source };
+            let unusable = |source| ConfigError(vec![ConfigFault::CaFile { host: host.clone(), source }]);
             with_own_ca
                 .insert(host.to_ascii_lowercase(), client(self.with_ca_file(path).map_err(unusable)?)?);
         }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::config::Timeouts;
-use crate::error::{Cause, Detail, OriginError, Wait, find_cause};
+use crate::error::{Cause, Detail, OriginError, Speaker, Wait, find_cause};
 use crate::net::addresses::{self, Connector};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
 use crate::net::delegate::{Delegate, DelegatedRequest};
@@ -115,7 +115,9 @@ pub(crate) enum Lane {
     Manifests,
 }
 
+#[derive(Clone)]
 pub(crate) struct Ask<'a> {
+    pub speaker: Speaker,
     pub if_paused: Paused,
     pub lane: Lane,
     pub client: &'a HttpClient,
@@ -128,14 +130,16 @@ pub(crate) struct Ask<'a> {
 impl<'a> Ask<'a> {
     /// A short GET without headers.
     pub fn get(client: &'a HttpClient, url: &'a Url) -> Self {
-        let (if_paused, lane, headers) = (Paused::Wait, Lane::Quick, HeaderMap::new());
-        Self { if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE }
+        let (speaker, if_paused, lane, headers) =
+            (Speaker::Registry, Paused::Wait, Lane::Quick, HeaderMap::new());
+        Self { speaker, if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE }
     }
 }
 
 pub(crate) struct Reply {
     /// The host that answered, with the port where it is not the scheme's own.
     pub host: String,
+    pub speaker: Speaker,
     pub url: Url,
     pub has_asked_for_range: bool,
     pub status: StatusCode,
@@ -208,6 +212,7 @@ impl Transport {
         };
         Reply {
             host: name,
+            speaker: ask.speaker,
             url: ask.url.clone(),
             has_asked_for_range: ask.headers.contains_key(RANGE),
             status: head.status,

@@ -128,9 +128,7 @@ impl Origin {
         let get = async |target: Target<'_>, patience: &mut _| {
             self.fetcher.get_or_locate(target, ask, patience).await
         };
-        let reply = route.run(&request.repository, get).await?;
-        let patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress.get());
-        Ok(passed_on(reply, patience))
+        Ok(passed_on(route.run(&request.repository, get).await?, self.patience()))
     }
 }
 

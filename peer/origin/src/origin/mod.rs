@@ -2,7 +2,6 @@
 
 mod delegated;
 mod faults;
-mod login_check;
 mod logins;
 pub mod parts;
 pub mod passing;
@@ -75,7 +74,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::unshared(Reach::of(config.tenant_hosts()), config, variable)
+        Self::unshared(Reach::of(&config), config, variable)
     }
 
     /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless
@@ -84,7 +83,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn guarded(config: OriginConfig) -> Result<Self, ConfigError> {
-        Self::unshared(Reach::guarded(config.hosts()), config, &own_variable)
+        Self::unshared(Reach::Guarded(config.hosts()), config, &own_variable)
     }
 
     fn unshared(reach: Reach, config: OriginConfig, env: Environment<'_>) -> Result<Self, ConfigError> {
@@ -102,9 +101,8 @@ impl Origin {
         if !faults.is_empty() {
             return Err(ConfigError(faults));
         }
-        let proxies =
-            Arc::new(Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach));
-        let registries = Registries::new(&config, &proxies).map_err(|fault| ConfigError(vec![fault]))?;
+        let proxies = Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach);
+        let registries = Registries::new(&config, &proxies)?;
         let kept = Arc::new(config.clone());
         let helpers =
             Helpers::from_env(config.timeouts.credential_helper.get(), &config.credential_helper_env);
@@ -219,23 +217,18 @@ impl Origin {
 
     /// Clients that reach nothing that only this machine can reach.
     pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
-        let made = self
-            .strangers
-            .get_or_init(|| Registries::new(&self.config, &self.guarded_proxies()).ok().map(Arc::new));
-        made.clone().ok_or_else(missing_ca)
-    }
-
-    pub(crate) fn guarded_proxies(&self) -> Arc<Proxies> {
-        Arc::new(Proxies::clone(&self.fetcher.transport.proxies).within(Reach::guarded(self.config.hosts())))
+        let proxies = || self.fetcher.transport.proxies.within(Reach::Guarded(self.config.hosts()));
+        let make = || Registries::new(&self.config, &proxies()).ok().map(Arc::new);
+        self.strangers.get_or_init(make).clone().ok_or_else(missing_ca)
     }
 
     pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
-        let make = || self.with_reach(Reach::elsewhere(self.config.hosts()));
+        let make = || self.with_reach(Reach::Elsewhere(self.config.hosts()));
         self.proxied.get_or_init(make).as_ref().ok_or_else(missing_ca)
     }
 
     pub(crate) fn for_pods(&self) -> Result<&Self, OriginError> {
-        let make = || self.with_reach(Reach::public(self.config.hosts()));
+        let make = || self.with_reach(Reach::Public(self.config.hosts()));
         self.of_pods.get_or_init(make).as_ref().ok_or_else(missing_ca)
     }
 
@@ -290,9 +283,11 @@ impl Origin {
     /// The same origin with a login for one registry that comes before what is configured. Connections are shared,
     /// tokens are not.
     pub fn logged_in(&self, registry: &str, login: Login) -> Self {
-        let transport = self.fetcher.transport.clone();
-        let tokens = self.fetcher.tokens.with(registry, login);
-        Self { fetcher: Arc::new(Fetcher::new(transport, tokens)), ..self.clone() }
+        self.with_tokens(self.fetcher.tokens.with(registry, login))
+    }
+
+    fn with_tokens(&self, tokens: Tokens) -> Self {
+        Self { fetcher: Arc::new(Fetcher::new(self.fetcher.transport.clone(), tokens)), ..self.clone() }
     }
 
     /// Takes a login that is for one repository only. It comes before what is configured, until the registry refuses it, and is tried
@@ -389,6 +384,10 @@ impl Origin {
         self.fetcher.transport.hosts.stats()
     }
 
+    pub(crate) fn patience(&self) -> Patience {
+        Patience::new(self.retry.clone(), self.config.timeouts.no_progress.get())
+    }
+
     /// The hosts to ask for a request that needs this capability. The registry itself always counts as having it.
     pub(crate) async fn route(
         &self,
@@ -398,9 +397,8 @@ impl Origin {
     ) -> Result<Route, OriginError> {
         check_repository(repository)?;
         let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
-        registries.refresh().await;
-        let mut patience =
-            Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress.get());
+        registries.certs.refresh().await;
+        let mut patience = self.patience();
         (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
         patience.contact = self.contact.clone();
         let mut endpoints = registries.endpoints(registry)?;
@@ -408,7 +406,7 @@ impl Origin {
         if let (Some(delegate), Some(itself)) = (&self.delegate, &itself) {
             return Ok(Route::new(vec![itself.through(delegate.clone())], None, patience));
         }
-        endpoints.retain(|mirror| mirror.capabilities.has(capability));
+        endpoints.retain(|mirror| !mirror.lacks.contains(&capability));
         endpoints.extend(itself);
         // Who has answered at a port is there, though not at this moment.
         let answers = |endpoint: &Endpoint| self.fetcher.transport.hosts.has_answered(&endpoint.name);

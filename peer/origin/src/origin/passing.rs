@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use http::{HeaderMap, StatusCode};
 
 use crate::config::RetryConfig;
-use crate::error::{OriginError, Speaker};
+use crate::error::OriginError;
 use crate::net::{Patience, Reply, Want};
 use crate::origin::Origin;
 use crate::read::resume::Retry;
@@ -29,9 +29,7 @@ pub struct PassedOn {
 impl Origin {
     /// The same origin for somebody else: with his login or none, never with what is configured here. Connections are shared.
     pub fn for_visitor(&self, registry: &str, login: Option<Login>) -> Self {
-        let (transport, tokens) =
-            (self.fetcher.transport.clone(), self.fetcher.tokens.for_visitor(registry, login));
-        Self { fetcher: Fetcher::new(transport, tokens).into(), ..self.clone() }
+        self.with_tokens(self.fetcher.tokens.for_visitor(registry, login))
     }
 
     /// The same origin for somebody who has another answer at hand: it asks once more at most.
@@ -77,13 +75,12 @@ impl Fetcher {
         let want = if question.head { Want::Head } else { Want::From(0) };
         let ask = ObjectAsk { object: Object::Passed(question), want };
         let known = self.tokens.current(target);
-        let (mut reply, speaker) = self.follow(target, ask, known.as_ref(), patience).await?;
+        let mut reply = self.follow(target, ask, known.as_ref(), patience).await?;
         // Where the client cannot get in it hears how the registry lets people in.
-        if (speaker, reply.status) == (Speaker::Registry, StatusCode::UNAUTHORIZED)
-            && let Some(challenge) = Challenge::choose(&reply.headers)
+        if let Some(challenge) = Challenge::of(&reply)
             && let Ok(renewed) = self.tokens.renew(target, &challenge, known.as_ref(), patience).await
         {
-            reply = self.follow(target, ask, Some(&renewed), patience).await?.0;
+            reply = self.follow(target, ask, Some(&renewed), patience).await?;
         }
         let Reply { status, headers, body, .. } = reply;
         let body =

@@ -9,7 +9,7 @@ use http::header::DATE;
 use url::Url;
 
 use crate::error::OriginError;
-use crate::net::{Ask, Patience, Paused};
+use crate::net::{Ask, Paused};
 use crate::origin::Origin;
 use crate::registry::endpoints::Endpoint;
 
@@ -102,32 +102,25 @@ impl Diagnosis<'_> {
     /// # Errors
     /// The host does not answer.
     pub async fn ping(&self, place: &Place) -> Result<Pong, OriginError> {
-        let transport = &self.origin.fetcher.transport;
-        let mut patience = Patience::new(self.origin.retry.clone(), transport.timeouts.no_progress.get());
         let headers = place.endpoint.headers.clone();
         let ask = Ask { if_paused: Paused::Leave, headers, ..Ask::get(&place.endpoint.client, &place.url) };
-        let reply = transport.send(ask, &mut patience).await?;
+        let reply = self.origin.fetcher.transport.send(ask, &mut self.origin.patience()).await?;
         let date = reply.headers.get(DATE).and_then(|date| date.to_str().ok()).map(str::to_owned);
         Ok(Pong { status: reply.status, date })
     }
 
     /// The settings in containerd's certs.d that are not understood here, each with its file.
     pub fn certs_faults(&self) -> Vec<String> {
-        self.origin.registries.certs_faults()
+        self.origin.registries.certs.now().faults.clone()
     }
 
     async fn way(&self, endpoint: &Endpoint) -> Way {
+        let fetcher = &self.origin.fetcher;
         Way {
-            proxy: self
-                .origin
-                .fetcher
-                .transport
-                .proxies
-                .to_url(&endpoint.base)
-                .map(|proxy| proxy.name.clone()),
+            proxy: fetcher.transport.proxies.to_url(&endpoint.base).map(|proxy| proxy.name.clone()),
             mirror_of: endpoint.mirror_of.iter().cloned().collect(),
             ca_file: endpoint.ca_file.clone(),
-            credentials: self.origin.fetcher.tokens.store().source(&endpoint.name).await,
+            credentials: fetcher.tokens.store.source(&endpoint.name).await,
         }
     }
 }

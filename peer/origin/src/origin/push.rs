@@ -16,7 +16,7 @@ use url::{Position, Url};
 
 use crate::error::{OriginError, Wait};
 use crate::net::redirect::location;
-use crate::net::{Ask, Lane, Patience, Paused, Payload, StreamedBody, read_bounded, unreachable_host};
+use crate::net::{Ask, Patience, StreamedBody, read_bounded, unreachable_host};
 use crate::origin::Origin;
 use crate::origin::passing::PassedOn;
 use crate::registry::challenge::{Bearer, Challenge};
@@ -90,8 +90,7 @@ impl Publisher<'_> {
         // Also of an empty one: some registries answer 411 without it.
         headers.extend(body.size_hint().exact().map(|length| (CONTENT_LENGTH, length.into())));
         let url = endpoint.url_below(&format!("{repository}/{path}"), query.as_deref());
-        let (client, if_paused, lane) = (&endpoint.client, Paused::Wait, Lane::Bulk);
-        let ask = Ask { if_paused, lane, client, method, url: &url, headers, body: Payload::NONE };
+        let ask = Ask { method, headers, ..Ask::get(&endpoint.client, &url) };
         let request = self.origin.fetcher.transport.request(&ask)?.map(|_| body);
         let (mut head, body) = self.send_while_it_flows(&ask, request, &endpoint.name).await?.into_parts();
 

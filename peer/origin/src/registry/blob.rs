@@ -145,9 +145,12 @@ impl Protocol for BlobRead {
         }?;
         let head = self.check_head(&reply);
         if self.fork.is_none() {
-            self.note_first_response(&reply, head.as_ref().is_ok_and(|head| head.coding.is_none()));
+            self.note_first_response(&reply, matches!(head, Ok((_, None))));
         }
-        self.begin_body(reply, head?).map(Some)
+        let (Range { start, end }, coding) = head?;
+        let (skip, host, fault) = (self.position - start, reply.host, ProtocolFault::IgnoresRange);
+        self.skippable = self.skippable.checked_sub(skip).ok_or(OriginError::Protocol { host, fault })?;
+        Ok(Some(BlobBody { body: reply.body, skip, end: end.min(self.end), coding }))
     }
 
     async fn read(&mut self, connection: &mut BlobBody) -> Result<Option<Bytes>, OriginError> {
@@ -244,21 +247,12 @@ impl BlobRead {
         }
     }
 
-    fn begin_body(&mut self, reply: Reply, head: Head) -> Result<BlobBody, OriginError> {
-        let Head { part: Range { start, end }, coding } = head;
-        let skip = self.position - start;
-        self.skippable = self.skippable.checked_sub(skip).ok_or_else(|| OriginError::Protocol {
-            host: reply.host.clone(),
-            fault: ProtocolFault::IgnoresRange,
-        })?;
-        Ok(BlobBody { body: reply.body, skip, end: end.min(self.end), coding })
-    }
-
-    /// The part of the blob that the body holds. It may begin before the position: a cache sends whole blocks, or the range was ignored.
+    /// The part of the blob that the body holds, and its decoder. The part may begin before the position: a cache sends
+    /// whole blocks, or the range was ignored.
     ///
     /// A length that is the blob's says that its bytes are sent as they are, whatever encoding the head claims: storages
     /// that were told "gzip" when a layer was uploaded claim it ever after.
-    fn check_head(&self, reply: &Reply) -> Result<Head, OriginError> {
+    fn check_head(&self, reply: &Reply) -> Result<(Range<u64>, Option<Box<Gunzip>>), OriginError> {
         let fault = |fault| OriginError::Protocol { host: reply.host.clone(), fault };
         let encoding = reply.headers.get(CONTENT_ENCODING).map_or(&b"identity"[..], |value| value.as_bytes());
         let length = content_length(&reply.headers);
@@ -274,17 +268,15 @@ impl BlobRead {
             self.check_size(reply, range.total)?;
             let fits = (range.first..=range.last).contains(&self.position) && range.last < self.layer.size;
             let part = range.first..range.last + 1;
-            return fits
-                .then_some(Head { part, coding: None })
-                .ok_or_else(|| fault(ProtocolFault::ContentRange));
+            return fits.then_some((part, None)).ok_or_else(|| fault(ProtocolFault::ContentRange));
         }
         let part = 0..self.layer.size;
         if encoded && length != Some(self.layer.size) {
             let coding = Gunzip::of(encoding).ok_or_else(|| fault(ProtocolFault::ContentEncoding))?;
-            return Ok(Head { part, coding: Some(coding) });
+            return Ok((part, Some(coding)));
         }
         self.check_size(reply, length)?;
-        Ok(Head { part, coding: None })
+        Ok((part, None))
     }
 
     fn check_size(&self, reply: &Reply, claimed: Option<u64>) -> Result<(), OriginError> {
@@ -338,10 +330,4 @@ impl Response for BlobStream {
 /// Some servers send a part with 200.
 fn is_part(reply: &Reply) -> bool {
     reply.status == StatusCode::PARTIAL_CONTENT || content_range(&reply.headers).is_some()
-}
-
-/// The range and the encoding of a body, according to the head of its reply.
-struct Head {
-    part: Range<u64>,
-    coding: Option<Box<Gunzip>>,
 }

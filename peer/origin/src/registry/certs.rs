@@ -14,6 +14,7 @@ use crate::registry::credentials::MAX_SETTINGS_BYTES;
 const MAX_DIRECTORIES: usize = 1024;
 /// The directory for all that have none of their own.
 pub(crate) const DEFAULT: &str = "_default";
+const CAPABILITIES: [(&str, Capability); 2] = [("pull", Capability::Pull), ("resolve", Capability::Resolve)];
 
 /// The settings of one registry, from its directory in certs.d.
 #[derive(Debug, Default)]
@@ -30,7 +31,8 @@ pub(crate) struct Host {
     /// None: the registry itself.
     pub url: Option<Url>,
     pub override_path: bool,
-    pub capabilities: Capabilities,
+    /// The capabilities that it does not have.
+    pub lacks: Vec<Capability>,
     pub ca: Vec<PathBuf>,
     /// Certificate and key, both perhaps in one file.
     pub client: Vec<(PathBuf, PathBuf)>,
@@ -46,27 +48,6 @@ pub(crate) enum Capability {
     Pull,
     /// Requests for the image that a tag names: not every host that has blobs is trusted with those.
     Resolve,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Capabilities {
-    pub pull: bool,
-    pub resolve: bool,
-}
-
-impl Capabilities {
-    pub fn has(self, capability: Capability) -> bool {
-        match capability {
-            Capability::Pull => self.pull,
-            Capability::Resolve => self.resolve,
-        }
-    }
-}
-
-impl Default for Capabilities {
-    fn default() -> Self {
-        Self { pull: true, resolve: true }
-    }
 }
 
 /// The settings in the directories, by registry. The first directory that knows a registry holds, and one that says
@@ -157,7 +138,7 @@ impl Hosts {
                 None => faults.push(format!("host {name:?} is not an http or https URL")),
             }
         }
-        hosts.retain(|host| host.capabilities.pull || host.capabilities.resolve);
+        hosts.retain(|host| host.lacks.len() < CAPABILITIES.len());
         Ok(Self { hosts, server, faults })
     }
 }
@@ -169,8 +150,10 @@ impl Host {
             match key {
                 "server" | "host" => {}
                 "capabilities" => {
-                    let can = |what| strings(item).iter().any(|word| word == what);
-                    host.capabilities = Capabilities { pull: can("pull"), resolve: can("resolve") };
+                    let lacked = CAPABILITIES
+                        .into_iter()
+                        .filter(|(name, _)| !strings(item).iter().any(|word| word == name));
+                    host.lacks = lacked.map(|(_, capability)| capability).collect();
                 }
                 "ca" => host.ca = strings(item).iter().map(|path| directory.join(path)).collect(),
                 "client" => {
@@ -321,8 +304,8 @@ mod tests {
         assert!(!format!("{hosts:?}").contains("secret"));
         assert_eq!(hosts.server.ca, [PathBuf::from("/etc/ca.pem")]);
         assert_eq!(hosts.server.prefix(), "/v2");
-        let can = |at: usize| (hosts.hosts[at].capabilities.pull, hosts.hosts[at].capabilities.resolve);
-        assert_eq!([can(0), can(1)], [(true, true), (true, false)]);
+        assert!(first.lacks.is_empty());
+        assert_eq!(hosts.hosts[1].lacks, [Capability::Resolve]);
         assert_eq!(hosts.faults.len(), 3, "{:?}", hosts.faults);
         assert!(Hosts::parse("server = ", Path::new("/d")).is_err());
     }

@@ -1,5 +1,8 @@
-use http::HeaderMap;
 use http::header::WWW_AUTHENTICATE;
+use http::{HeaderMap, StatusCode};
+
+use crate::error::Speaker;
+use crate::net::Reply;
 
 /// Docker Hub's and the clouds' are below 300 bytes.
 const MAX_CHALLENGE_BYTES: usize = 4096;
@@ -22,17 +25,17 @@ pub(crate) struct Bearer {
 }
 
 impl Challenge {
+    /// `None` unless the reply is a 401 of the registry itself.
+    pub fn of(reply: &Reply) -> Option<Self> {
+        let is_challenge = (reply.speaker, reply.status) == (Speaker::Registry, StatusCode::UNAUTHORIZED);
+        is_challenge.then(|| Self::choose(&reply.headers))?
+    }
+
     /// The best offer of a 401: Bearer before Basic; none when there is neither.
     pub fn choose(headers: &HeaderMap) -> Option<Self> {
-        let mut offers: Vec<_> = headers
-            .get_all(WWW_AUTHENTICATE)
-            .iter()
-            .take(MAX_CHALLENGES)
-            .filter_map(|value| value.to_str().ok())
-            .flat_map(parse)
-            .collect();
-        let bearer = offers.iter().position(|offer| matches!(offer, Self::Bearer(_)));
-        if offers.is_empty() { None } else { Some(offers.swap_remove(bearer.unwrap_or(0))) }
+        let values = headers.get_all(WWW_AUTHENTICATE).iter().take(MAX_CHALLENGES);
+        let offers = values.filter_map(|value| value.to_str().ok()).flat_map(parse);
+        offers.min_by_key(|offer| *offer == Self::Basic)
     }
 }
 

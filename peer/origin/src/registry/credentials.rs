@@ -92,14 +92,10 @@ impl CredentialStore {
     pub async fn source(&self, registry: &str) -> String {
         let Some(path) = &self.path else { return "none".to_owned() };
         let shown = path.display();
-        let text = match read(path).await {
-            Ok(Some(text)) => text,
-            Ok(None) => return format!("none ({shown} is not there)"),
-            Err(error) => return error.to_string(),
-        };
-        match DockerFile::parse(&text, path) {
+        match read(path).await {
             Err(error) => error.to_string(),
-            Ok(file) => match file.helper(registry).filter(|name| HelperName::new(name).is_some()) {
+            Ok(None) => format!("none ({shown} is not there)"),
+            Ok(Some(file)) => match file.helper(registry).filter(|name| HelperName::new(name).is_some()) {
                 Some(name) => format!("docker-credential-{name}, named in {shown}"),
                 None if file.entry(registry).is_some() => format!("{shown}"),
                 None => format!("none ({shown} has no entry for it)"),
@@ -115,8 +111,7 @@ impl CredentialStore {
             return Ok(Some(credentials.clone()));
         }
         let Some(path) = &self.path else { return Ok(None) };
-        let Some(text) = read(path).await? else { return Ok(None) };
-        let file = DockerFile::parse(&text, path)?;
+        let Some(file) = read(path).await? else { return Ok(None) };
         if let Some(helper) = file.helper(registry) {
             let name = HelperName::new(helper).ok_or_else(|| CredentialError::HelperName {
                 path: path.clone(),
@@ -153,7 +148,7 @@ pub(crate) fn default_docker_config(variable: Environment<'_>) -> Option<PathBuf
     Some(directory.join("config.json"))
 }
 
-async fn read(path: &Path) -> Result<Option<Vec<u8>>, CredentialError> {
+async fn read(path: &Path) -> Result<Option<DockerFile>, CredentialError> {
     let fault = |error: io::Error| CredentialError::Read { path: path.to_owned(), kind: error.kind() };
     let file = match tokio::fs::File::open(path).await {
         Ok(file) => file,
@@ -165,7 +160,7 @@ async fn read(path: &Path) -> Result<Option<Vec<u8>>, CredentialError> {
     if text.len() as u64 > MAX_SETTINGS_BYTES {
         return Err(CredentialError::TooLarge(path.to_owned()));
     }
-    Ok(Some(text))
+    DockerFile::parse(&text, path).map(Some)
 }
 
 /// The parts of docker's `config.json` that d7y reads; all else in it is docker's own business.

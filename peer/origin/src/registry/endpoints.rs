@@ -6,13 +6,13 @@ use std::sync::Arc;
 use http::HeaderMap;
 use url::{Host, Url};
 
-use crate::config::{ConfigFault, OriginConfig, RegistryConfig, Scheme, Timeouts};
+use crate::config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, Scheme};
 use crate::error::{OriginError, RedirectFault};
 use crate::net::addresses::leads_to;
 use crate::net::{Delegate, HttpClient, Paused, Proxies, Trust, host_and_port, http_client};
-use crate::registry::certs::Capabilities;
-use crate::registry::certs_directory::{CertsDirectory, LOOK_WITHIN, Listed, Listing};
-use crate::registry::clients::Clients;
+use crate::registry::certs::Capability;
+use crate::registry::certs_directory::{CertsDirectory, Listing};
+use crate::registry::clients::{Clients, Listed};
 use crate::registry::fetch::Object;
 
 /// RFC 1035, and a port.
@@ -20,7 +20,7 @@ pub const MAX_HOST_BYTES: usize = 253 + 6;
 /// Distribution specification, "Pulling manifests": registries may limit names to 255 characters with the host.
 const MAX_REPOSITORY_BYTES: usize = 255;
 /// The host that image names call `docker.io`.
-const HUB: &str = "docker.io";
+pub(crate) const HUB: &str = "docker.io";
 const HUB_ENDPOINT: &str = "registry-1.docker.io";
 
 /// The port of a registry that has no name of its own (the registry image, docker-registry).
@@ -42,7 +42,8 @@ pub(crate) struct Endpoint {
     pub prefix: String,
     /// Sent with each request to it.
     pub headers: HeaderMap,
-    pub capabilities: Capabilities,
+    /// The capabilities that a mirror does not have.
+    pub lacks: Vec<Capability>,
     /// Set when `client` shows a certificate of this host. This client shows none.
     pub without_identity: Option<HttpClient>,
     /// Makes the first request of each chain of redirects in place of this process.
@@ -53,13 +54,8 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub fn url(&self, repository: &str, object: Object<'_>) -> Url {
-        match object {
-            Object::Blob(digest) => self.url_below(&format!("{repository}/blobs/{digest}"), None),
-            Object::Manifest(name) => self.url_below(&format!("{repository}/manifests/{name}"), None),
-            Object::Passed(question) => {
-                self.url_below(&format!("{repository}/{}", question.path), question.query.as_deref())
-            }
-        }
+        let query = if let Object::Passed(question) = object { question.query.as_deref() } else { None };
+        self.url_below(&format!("{repository}/{}", object.path()), query)
     }
 
     /// Of a path below `/v2/`. Mirrors of several registries tell them apart by the `ns` parameter (containerd, docs/hosts.md).
@@ -106,27 +102,21 @@ pub(crate) struct Registries {
     configured: BTreeMap<String, RegistryConfig>,
     with_own_ca: HashMap<String, HttpClient>,
     default_client: HttpClient,
-    certs: CertsDirectory<Clients<HttpClient>>,
+    pub certs: Arc<CertsDirectory>,
     own_mirror: Option<SocketAddr>,
 }
 
 impl Registries {
     /// Of a configuration without [`OriginConfig::faults`].
-    pub fn new(config: &OriginConfig, proxies: &Arc<Proxies>) -> Result<Self, ConfigFault> {
+    pub fn new(config: &OriginConfig, proxies: &Arc<Proxies>) -> Result<Self, ConfigError> {
         let trust = Trust::system();
         let (default_client, with_own_ca) =
             trust.clients(&config.registries, |tls| http_client(tls, &config.timeouts, proxies))?;
         let configured =
             config.registries.iter().map(|entry| (entry.host.to_ascii_lowercase(), entry.clone())).collect();
         let (timeouts, proxies, default) = (config.timeouts.clone(), proxies.clone(), default_client.clone());
-        let certs = CertsDirectory::open(config.certs_directory.clone(), move |host| {
-            let timeouts = Timeouts {
-                connect: host.dial_timeout.map_or(timeouts.connect, Into::into),
-                ..timeouts.clone()
-            };
-            let own = Clients::of(host, &trust, |tls| http_client(tls, &timeouts, &proxies))?;
-            Ok(own.unwrap_or_else(|| Clients { client: default.clone(), without_identity: None }))
-        });
+        let clients = Clients { system: trust, timeouts, proxies, default };
+        let certs = Arc::new(CertsDirectory::open(config.certs_directory.clone(), clients));
         Ok(Self { configured, with_own_ca, default_client, certs, own_mirror: config.own_mirror })
     }
 
@@ -135,36 +125,16 @@ impl Registries {
         self.with_own_ca.get(&host.to_ascii_lowercase()).unwrap_or(&self.default_client).clone()
     }
 
-    /// The settings in containerd's certs.d that are not followed.
-    pub fn certs_faults(&self) -> Vec<String> {
-        self.certs.now().faults.clone()
-    }
-
-    /// Takes in what has changed in certs.d. Before a read asks for its [`Self::endpoints`].
-    pub async fn refresh(self: &Arc<Self>) {
-        if self.certs.is_due() {
-            let this = self.clone();
-            let look = tokio::task::spawn_blocking(move || this.certs.look());
-            // Without an answer in time what was known holds.
-            let _ = tokio::time::timeout(LOOK_WITHIN, look).await;
-        }
-    }
-
     /// The endpoints to ask, in this order: the mirrors, then the registry itself.
     ///
     /// containerd's `distribution.source` labels name a registry without its port. Such a name means the configured
     /// registries that it is the host of, if there are any.
     pub fn endpoints(&self, registry: &str) -> Result<Vec<Endpoint>, OriginError> {
-        let name = canonical(registry);
-        let prefix = format!("{name}:");
-        let certs = self.certs.now();
-        let known = || self.configured.keys().chain(certs.hosts.keys());
-        let with_port: BTreeSet<&str> =
-            known().map(String::as_str).filter(|host| host.starts_with(&prefix)).collect();
-        let names = match known().any(|host| *host == name) || with_port.is_empty() {
-            true => BTreeSet::from([name.as_str()]),
-            false => with_port,
-        };
+        let (name, certs) = (canonical(registry), self.certs.now());
+        let mut names = self.known_as(&name, &certs);
+        if names.is_empty() || names.contains(name.as_str()) {
+            names = BTreeSet::from([name.as_str()]);
+        }
         let all = names.into_iter().flat_map(|name| self.with_mirrors(name, &certs));
         all.collect::<Option<_>>().ok_or_else(|| OriginError::Name(clip(registry)))
     }
@@ -173,22 +143,21 @@ impl Registries {
     /// by digest wherever it comes from, and credentials are those of that very host and port.
     pub fn elsewhere(&self, registry: &str) -> Option<Endpoint> {
         let name = canonical(registry);
-        let prefix = format!("{name}:");
-        let certs = self.certs.now();
-        let is_configured = self
-            .configured
-            .keys()
-            .chain(certs.hosts.keys())
-            .any(|host| *host == name || host.starts_with(&prefix));
-        let says_port = parse_host(&name, Scheme::Https)?.port().is_some();
-        if is_configured || says_port || name == HUB {
-            None
-        } else {
-            self.endpoint(&format!("{name}:{USUAL_PORT}"), None)
+        let is_configured = !self.known_as(&name, &self.certs.now()).is_empty();
+        if is_configured || parse_host(&name)?.port().is_some() || name == HUB {
+            return None;
         }
+        self.endpoint(&format!("{name}:{USUAL_PORT}"), None)
     }
 
-    fn with_mirrors(&self, name: &str, certs: &Listing<Clients<HttpClient>>) -> Vec<Option<Endpoint>> {
+    /// The registries with settings that have this name, as it is or followed by a port.
+    fn known_as<'a>(&'a self, name: &str, certs: &'a Listing) -> BTreeSet<&'a str> {
+        let prefix = format!("{name}:");
+        let known = self.configured.keys().chain(certs.hosts.keys()).map(String::as_str);
+        known.filter(|host| *host == name || host.starts_with(&prefix)).collect()
+    }
+
+    fn with_mirrors(&self, name: &str, certs: &Listing) -> Vec<Option<Endpoint>> {
         if let (Some(listed), false) = (certs.of(name), self.configured.contains_key(name)) {
             let others = listed.iter().filter(|listed| !self.is_own(listed));
             let mut others: Vec<_> = others.map(|listed| self.listed(name, listed)).collect();
@@ -209,17 +178,17 @@ impl Registries {
     }
 
     /// True when a host of certs.d is this process: containerd is to ask it, and it the next one.
-    fn is_own(&self, listed: &Listed<Clients<HttpClient>>) -> bool {
+    fn is_own(&self, listed: &Listed) -> bool {
         listed.host.url.as_ref().zip(self.own_mirror).is_some_and(|(url, own)| leads_to(url, own))
     }
 
     /// A host of certs.d, for a registry.
-    fn listed(&self, name: &str, listed: &Listed<Clients<HttpClient>>) -> Option<Endpoint> {
-        let Listed { host, client } = listed;
-        let own = self.endpoint(name, None)?;
-        let (Clients { client, without_identity }, ca_file) = (client.clone(), host.ca.first().cloned());
-        let (prefix, headers, capabilities) = (host.prefix(), host.headers.clone(), host.capabilities);
-        let own = Endpoint { client, ca_file, prefix, headers, capabilities, without_identity, ..own };
+    fn listed(&self, name: &str, listed: &Listed) -> Option<Endpoint> {
+        let (host, own) = (&listed.host, self.endpoint(name, None)?);
+        let (client, without_identity) = (listed.client.clone(), listed.without_identity.clone());
+        let (prefix, headers, lacks) = (host.prefix(), host.headers.clone(), host.lacks.clone());
+        let ca_file = host.ca.first().cloned();
+        let own = Endpoint { client, ca_file, prefix, headers, lacks, without_identity, ..own };
         let Some(url) = &host.url else { return Some(own) };
         let mut base = url.clone();
         if name == HUB && base.host_str() == Some(HUB) {
@@ -237,22 +206,19 @@ impl Registries {
 
     fn endpoint(&self, name: &str, mirror_of: Option<&str>) -> Option<Endpoint> {
         let address = if name == HUB { HUB_ENDPOINT } else { name };
-        let mut base = parse_host(address, Scheme::Https)?;
-        let configured = self.configured.get(name).and_then(|entry| entry.scheme);
-        if configured.unwrap_or_else(|| default_scheme(&base)) == Scheme::Http {
-            base = parse_host(address, Scheme::Http)?;
+        let (mut base, entry) = (parse_host(address)?, self.configured.get(name));
+        if entry.and_then(|entry| entry.scheme).unwrap_or_else(|| default_scheme(&base)) == Scheme::Http {
+            base = Url::parse(&format!("http://{address}/")).ok()?;
         }
-        let ca_file = self.configured.get(name).and_then(|entry| entry.ca_file.clone());
-        let client = self.client(name);
         Some(Endpoint {
             name: name.to_owned(),
             base,
             mirror_of: mirror_of.map(str::to_owned),
-            client,
-            ca_file,
+            client: self.client(name),
+            ca_file: entry.and_then(|entry| entry.ca_file.clone()),
             prefix: "/v2".to_owned(),
             headers: HeaderMap::new(),
-            capabilities: Capabilities::default(),
+            lacks: Vec::new(),
             without_identity: None,
             delegate: None,
             returns_redirects: false,
@@ -276,13 +242,11 @@ pub(crate) fn check_repository(repository: &str) -> Result<(), OriginError> {
 /// Hosts that are none, two entries for one, and certificate files that cannot be used.
 pub(crate) fn registry_faults(registries: &[RegistryConfig]) -> Vec<ConfigFault> {
     let mut faults = Vec::new();
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for registry in registries {
         let hosts = std::iter::once(&registry.host).chain(&registry.mirrors);
         faults.extend(
-            hosts
-                .filter(|host| parse_host(host, Scheme::Https).is_none())
-                .map(|host| ConfigFault::Host(host.clone())),
+            hosts.filter(|host| parse_host(host).is_none()).map(|host| ConfigFault::Host(host.clone())),
         );
         if !seen.insert(registry.host.to_ascii_lowercase()) {
             faults.push(ConfigFault::Duplicate(registry.host.clone()));
@@ -309,16 +273,16 @@ pub(crate) fn host_in_urls(registry: &str) -> String {
 
 /// True for a name by which a registry can be asked: `host` or `host:port`.
 pub fn is_registry(name: &str) -> bool {
-    parse_host(&canonical(name), Scheme::Https).is_some()
+    parse_host(&canonical(name)).is_some()
 }
 
 /// `host` or `host:port`, and nothing that a URL parser would take for something else.
-pub(crate) fn parse_host(text: &str, scheme: Scheme) -> Option<Url> {
+pub(crate) fn parse_host(text: &str) -> Option<Url> {
     let safe = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
     if text.is_empty() || text.len() > MAX_HOST_BYTES || !text.chars().all(safe) {
         return None;
     }
-    let url = Url::parse(&format!("{}://{text}/", scheme.as_str())).ok()?;
+    let url = Url::parse(&format!("https://{text}/")).ok()?;
     (url.path() == "/" && url.username().is_empty() && url.password().is_none()).then_some(url)
 }
 

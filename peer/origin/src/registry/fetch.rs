@@ -10,9 +10,7 @@ use url::Url;
 
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
-use crate::net::{
-    Ask, DelegatedRequest, Delegates, Lane, Patience, Paused, Payload, Reply, Transport, Want, host_and_port,
-};
+use crate::net::{Ask, DelegatedRequest, Delegates, Lane, Patience, Reply, Transport, Want, host_and_port};
 use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
@@ -40,12 +38,17 @@ pub(crate) enum Object<'a> {
 }
 
 impl Object<'_> {
+    /// Its path below `/v2/<repository>/`.
+    pub fn path(self) -> String {
+        match self {
+            Self::Blob(digest) => format!("blobs/{digest}"),
+            Self::Manifest(name) => format!("manifests/{name}"),
+            Self::Passed(question) => question.path.clone(),
+        }
+    }
+
     pub fn capability(self) -> Capability {
-        let is_by_digest = match self {
-            Object::Blob(_) => true,
-            Object::Manifest(name) => name.contains(':'),
-            Object::Passed(question) => question.path.contains(':'),
-        };
+        let is_by_digest = self.path().contains(':');
         if is_by_digest { Capability::Pull } else { Capability::Resolve }
     }
 }
@@ -121,7 +124,7 @@ impl Fetcher {
             let endpoint = target.endpoint.through(delegate.clone());
             let target = Target { endpoint: &endpoint, repository: target.repository };
             let reply = match self.follow(target, ask, None, patience).await {
-                Ok((reply, speaker)) => accept(target, reply, speaker, ask, patience).await,
+                Ok(reply) => accept(target, reply, ask, patience).await,
                 Err(error) => Err(error),
             };
             if !matches!((&reply, ask.object), (Err(OriginError::Unauthorized { .. }), Object::Blob(_))) {
@@ -142,10 +145,9 @@ impl Fetcher {
         let mut headers = object.want.headers();
         headers
             .extend(referer(&target.endpoint.url(target.repository, object.object)).map(|it| (REFERER, it)));
-        let (client, lane, method) = (&target.endpoint.client, object.lane(true), object.want.method());
-        let ask = Ask { if_paused: Paused::Wait, lane, client, method, url, headers, body: Payload::NONE };
-        let reply = self.transport.send(ask, patience).await?;
-        accept(target, reply, Speaker::Storage, object, patience).await
+        let (speaker, lane, method) = (Speaker::Storage, object.lane(true), object.want.method());
+        let ask = Ask { speaker, lane, method, headers, ..Ask::get(&target.endpoint.client, url) };
+        accept(target, self.transport.send(ask, patience).await?, object, patience).await
     }
 
     /// As [`Self::get`], with only the logins and tokens of this process.
@@ -162,28 +164,25 @@ impl Fetcher {
         };
         // Some registries answer 404 to a client that may not see the repository. Manifests are left out, because their lookups often
         // end with 404.
-        let challenge_if_hidden = |reply: &Reply, speaker, sent: Option<&Authorization>| match (
-            object.object,
-            speaker,
-            reply.status,
-            sent?.is_of_pull,
-        ) {
-            (Object::Blob(_), Speaker::Registry, StatusCode::NOT_FOUND, false) => {
-                self.tokens.resume_pull_login(target)
-            }
-            _ => None,
+        let challenge_if_hidden = |reply: &Reply, sent: Option<&Authorization>| {
+            let is_missing = (reply.speaker, reply.status) == (Speaker::Registry, StatusCode::NOT_FOUND);
+            let may_be_hidden = is_missing && matches!(object.object, Object::Blob(_)) && !sent?.is_of_pull;
+            may_be_hidden.then(|| self.tokens.resume_pull_login(target))?
         };
         let known = self.tokens.current(target);
-        let (first, speaker) = self.follow(target, object, known.as_ref(), patience).await?;
-        let challenge = match challenge_if_hidden(&first, speaker, known.as_ref()) {
-            None => self.way_in(target, &first, speaker, known.as_ref()).await?,
-            challenge => challenge,
+        let first = self.follow(target, object, known.as_ref(), patience).await?;
+        let challenge = match (first.speaker, first.status, &known) {
+            // Registries such as ECR answer 403 to credentials that have expired.
+            (Speaker::Registry, StatusCode::FORBIDDEN, Some(sent)) => {
+                self.tokens.way_back(target, sent).await?
+            }
+            _ => challenge_if_hidden(&first, known.as_ref()).or_else(|| Challenge::of(&first)),
         };
         if known.is_none() {
             self.tokens.note_open(target, challenge.is_none());
         }
         let Some(challenge) = challenge else {
-            return accept(target, first, speaker, object, patience).await;
+            return accept(target, first, object, patience).await;
         };
         first.body.drain(patience).await;
         self.tokens.note_challenge(target, &challenge);
@@ -191,9 +190,9 @@ impl Fetcher {
         loop {
             let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;
             drop(permit.take());
-            let (second, speaker) = self.follow(target, object, Some(&renewed), patience).await?;
-            let is_hidden = challenge_if_hidden(&second, speaker, Some(&renewed)).is_some();
-            let outcome = accept(target, second, speaker, object, patience).await;
+            let second = self.follow(target, object, Some(&renewed), patience).await?;
+            let is_hidden = challenge_if_hidden(&second, Some(&renewed)).is_some();
+            let outcome = accept(target, second, object, patience).await;
             match &outcome {
                 Err(_) if is_hidden => {}
                 // What others gave us does not open it; what is ours may.
@@ -215,24 +214,6 @@ impl Fetcher {
         }
     }
 
-    /// The challenge that gets past a refusal: that of a 401, or, where what was sent had been good before, the one that it
-    /// answered; registries say 403 too of credentials that have ended (ECR). None where nothing new can be sent.
-    async fn way_in(
-        &self,
-        target: Target<'_>,
-        reply: &Reply,
-        speaker: Speaker,
-        sent: Option<&Authorization>,
-    ) -> Result<Option<Challenge>, OriginError> {
-        match (speaker, reply.status, sent) {
-            (Speaker::Registry, StatusCode::UNAUTHORIZED, _) => Ok(Challenge::choose(&reply.headers)),
-            (Speaker::Registry, StatusCode::FORBIDDEN, Some(sent)) => {
-                self.tokens.way_back(target, sent).await
-            }
-            _ => Ok(None),
-        }
-    }
-
     /// Fetches the challenge and the token that the first read with the login of a pull would otherwise wait for.
     pub async fn prepare_pull_login(
         &self,
@@ -243,9 +224,8 @@ impl Fetcher {
         if !self.tokens.uses_pull_login(target) || self.tokens.current(target).is_some() {
             return Ok(());
         }
-        let (reply, speaker) =
-            self.follow(target, ObjectAsk { object, want: Want::Head }, None, patience).await?;
-        let Some(challenge) = self.way_in(target, &reply, speaker, None).await? else { return Ok(()) };
+        let reply = self.follow(target, ObjectAsk { object, want: Want::Head }, None, patience).await?;
+        let Some(challenge) = Challenge::of(&reply) else { return Ok(()) };
         reply.body.drain(patience).await;
         self.tokens.note_challenge(target, &challenge);
         self.tokens.renew(target, &challenge, None, patience).await.map(drop)
@@ -258,14 +238,9 @@ impl Fetcher {
         object: Object<'_>,
         patience: &mut Patience,
     ) -> Result<(), OriginError> {
-        let (first, speaker, ask) = self.head_or_get(target, object, None, patience).await?;
-        let Some(challenge) = self.way_in(target, &first, speaker, None).await? else {
-            return accept(target, first, speaker, ask, patience).await.map(drop);
-        };
-        first.body.drain(patience).await;
+        let Some(challenge) = self.check_access(target, object, None, patience).await? else { return Ok(()) };
         let authorization = self.tokens.renew(target, &challenge, None, patience).await?;
-        let (second, speaker, ask) = self.head_or_get(target, object, Some(&authorization), patience).await?;
-        accept(target, second, speaker, ask, patience).await.map(drop)
+        self.check_access(target, object, Some(&authorization), patience).await.map(drop)
     }
 
     /// The access that others need to read this repository, tried on one of its objects.
@@ -287,43 +262,41 @@ impl Fetcher {
         if !self.tokens.has_login(target).await? {
             return Ok(brought.unwrap_or(PullAccess::Own));
         }
-        let (first, speaker, ask) = self.head_or_get(target, object, None, patience).await?;
-        let Some(challenge) = self.way_in(target, &first, speaker, None).await? else {
-            accept(target, first, speaker, ask, patience).await?;
+        let Some(challenge) = self.check_access(target, object, None, patience).await? else {
             return Ok(PullAccess::Own);
         };
-        first.body.drain(patience).await;
         let token = match self.tokens.exchange(target, &challenge, patience).await? {
             PullAccess::Token(token) => token,
             access => return Ok(access),
         };
-        let authorization = Some(token.authorization());
-        let (second, speaker, ask) = self.head_or_get(target, object, authorization, patience).await?;
-        accept(target, second, speaker, ask, patience).await?;
+        self.check_access(target, object, Some(token.authorization()), patience).await?;
         Ok(PullAccess::with_token(token, target.repository))
     }
 
-    /// Sends HEAD, and GET if the registry rejects that method. Also returns the request that the reply answers.
-    async fn head_or_get<'a>(
+    /// Sends HEAD, and GET if the registry rejects that method. Returns the challenge to a request without `authorization`, and fails
+    /// after any other refusal.
+    async fn check_access(
         &self,
         target: Target<'_>,
-        object: Object<'a>,
+        object: Object<'_>,
         authorization: Option<&Authorization>,
         patience: &mut Patience,
-    ) -> Result<(Reply, Speaker, ObjectAsk<'a>), OriginError> {
-        let head = ObjectAsk { object, want: Want::Head };
-        let (reply, speaker) = self.follow(target, head, authorization, patience).await?;
-        if !matches!(reply.status.as_u16(), 403 | 405 | 501) {
-            return Ok((reply, speaker, head));
+    ) -> Result<Option<Challenge>, OriginError> {
+        let mut ask = ObjectAsk { object, want: Want::Head };
+        let mut reply = self.follow(target, ask, authorization, patience).await?;
+        if matches!(reply.status.as_u16(), 403 | 405 | 501) {
+            drop(reply);
+            ask.want = match object {
+                Object::Blob(_) => Want::Part(ByteRange::new(0, 1)),
+                Object::Manifest(_) | Object::Passed(_) => Want::From(0),
+            };
+            reply = self.follow(target, ask, authorization, patience).await?;
         }
-        drop(reply);
-        let want = match object {
-            Object::Blob(_) => Want::Part(ByteRange::new(0, 1)),
-            Object::Manifest(_) | Object::Passed(_) => Want::From(0),
+        let Some(challenge) = Challenge::of(&reply).filter(|_| authorization.is_none()) else {
+            return accept(target, reply, ask, patience).await.map(|_| None);
         };
-        let get = ObjectAsk { object, want };
-        let (reply, speaker) = self.follow(target, get, authorization, patience).await?;
-        Ok((reply, speaker, get))
+        reply.body.drain(patience).await;
+        Ok(Some(challenge))
     }
 
     /// Sends the request to the registry and to wherever it leads.
@@ -333,7 +306,7 @@ impl Fetcher {
         ask: ObjectAsk<'_>,
         authorization: Option<&Authorization>,
         patience: &mut Patience,
-    ) -> Result<(Reply, Speaker), OriginError> {
+    ) -> Result<Reply, OriginError> {
         let asked = &target.endpoint.url(target.repository, ask.object);
         let mut credentials = self.tokens.own_headers(target);
         if let Some(authorization) = authorization {
@@ -352,11 +325,12 @@ impl Fetcher {
                 Object::Blob(_) => {}
             }
             headers.extend(hop.previous.as_ref().and_then(referer).map(|referer| (REFERER, referer)));
-            let (if_paused, client) = (target.endpoint.if_paused(), &target.endpoint.client);
+            let (speaker, if_paused, client) =
+                (hop.speaker, target.endpoint.if_paused(), &target.endpoint.client);
             let only_redirects = hop.url == *asked && self.has_storage_for_blobs(asked);
             let (lane, method) =
                 (ObjectAsk { want, ..ask }.lane(is_storage || only_redirects), want.method());
-            let sent = Ask { if_paused, lane, client, method, url: &hop.url, headers, body: Payload::NONE };
+            let sent = Ask { speaker, if_paused, lane, method, headers, ..Ask::get(client, &hop.url) };
             let reply = match &target.endpoint.delegate {
                 Some(delegate) if hop.previous.is_none() => {
                     let request = ObjectAsk { want, ..ask }.delegated(target);
@@ -365,16 +339,9 @@ impl Fetcher {
                 _ => self.transport.send(sent, patience).await?,
             };
             // A blob is there for us when the registry leads to it.
-            let is_blob = match ask.object {
-                Object::Blob(_) => true,
-                Object::Manifest(_) => false,
-                Object::Passed(question) => question.path.starts_with("blobs/"),
-            };
-            if !is_redirect(reply.status)
-                || (want == Want::Head && is_blob)
-                || target.endpoint.returns_redirects
-            {
-                return Ok(Break((reply, hop.speaker)));
+            let is_found = want == Want::Head && ask.object.path().starts_with("blobs/");
+            if !is_redirect(reply.status) || is_found || target.endpoint.returns_redirects {
+                return Ok(Break(reply));
             }
             let next = location(&hop.url, &reply.headers)
                 .map_err(|fault| OriginError::Redirect { host: reply.host.clone(), fault })?;
@@ -382,12 +349,12 @@ impl Fetcher {
             Ok(Continue(next))
         };
         let policy = if matches!(ask.object, Object::Blob(_)) { Policy::Blob } else { Policy::Manifest };
-        let (reply, speaker) = Hop::first(asked.clone()).follow(policy, &credentials, patience, send).await?;
+        let reply = Hop::first(asked.clone()).follow(policy, &credentials, patience, send).await?;
         if policy == Policy::Blob && ask.want != Want::Head && reply.status.is_success() {
             let host = self.transport.hosts.get(&host_and_port(asked));
             host.has_storage_for_blobs.store(self.transport.is_storage(asked, &reply.url), Ordering::Relaxed);
         }
-        Ok((reply, speaker))
+        Ok(reply)
     }
 
     /// True if the last blob of this URL's host came from storage, so that a request is unlikely to occupy the registry for long.
@@ -399,9 +366,8 @@ impl Fetcher {
 impl ObjectAsk<'_> {
     fn delegated(self, target: Target<'_>) -> DelegatedRequest {
         let path = match self.object {
-            Object::Blob(digest) => format!("blobs/{digest}"),
-            Object::Manifest(name) => format!("manifests/{name}"),
             Object::Passed(it) => format!("{}?{}", it.path, it.query.as_deref().unwrap_or_default()),
+            other => other.path(),
         };
         let ByteRange { offset, length } = match self.want {
             Want::Head => ByteRange::default(),
@@ -429,7 +395,6 @@ impl ObjectAsk<'_> {
 async fn accept(
     target: Target<'_>,
     reply: Reply,
-    speaker: Speaker,
     ask: ObjectAsk<'_>,
     patience: &mut Patience,
 ) -> Result<Reply, OriginError> {
@@ -442,7 +407,7 @@ async fn accept(
     if fits {
         return Ok(reply);
     }
-    Err(match (refusal(target, speaker, reply, patience).await, ask.object) {
+    Err(match (refusal(target, reply, patience).await, ask.object) {
         (OriginError::NotFound { registry, repository, detail }, Object::Manifest(name)) => {
             OriginError::NoImage { registry, repository, name: name.to_owned(), detail }
         }

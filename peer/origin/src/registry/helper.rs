@@ -62,9 +62,10 @@ impl Helpers {
     pub async fn get(&self, name: &HelperName, server: &str) -> Result<Option<Login>, HelperError> {
         let helper = || name.0.clone();
         let start = |error: io::Error| HelperError::Start { helper: helper(), kind: error.kind() };
-        let mut child = self.command(name).spawn().map_err(start)?;
+        let mut command = Command::new(format!("docker-credential-{}", name.0));
+        command.arg("get").env_clear().envs(self.environment.iter().map(|(key, value)| (key, value)));
         let mut errors = Vec::new();
-        let (status, output) = timeout(self.limit, converse(&mut child, server, &mut errors))
+        let (status, output) = timeout(self.limit, converse(command, server, &mut errors))
             .await
             .map_err(|_| HelperError::Timeout { helper: helper(), limit: self.limit })?
             .map_err(start)?;
@@ -93,22 +94,17 @@ impl Helpers {
         let flags = rustix::fs::statvfs(home.as_os_str()).ok()?.f_flag;
         flags.contains(StatVfsMountFlags::RDONLY).then(|| home.to_string_lossy().into_owned())
     }
-
-    fn command(&self, name: &HelperName) -> Command {
-        let mut command = Command::new(format!("docker-credential-{}", name.0));
-        command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.kill_on_drop(true).env_clear();
-        command.envs(self.environment.iter().map(|(key, value)| (key, value)));
-        command
-    }
 }
 
-/// Returns the exit status and the standard output. The start of the standard error goes to `errors`.
+/// Runs the command, and returns its exit status and standard output. The start of the standard error goes to `errors`.
+/// Dropping the future kills the process.
 pub(super) async fn converse(
-    child: &mut Child,
-    server: &str,
+    mut command: Command,
+    input: &str,
     errors: &mut Vec<u8>,
 ) -> io::Result<(ExitStatus, Vec<u8>)> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.kill_on_drop(true).spawn()?;
     let stderr = child.stderr.take();
     let mut reading = std::pin::pin!(async move {
         let Some(mut stderr) = stderr else { return };
@@ -116,7 +112,7 @@ pub(super) async fn converse(
         // A full pipe would block the helper.
         let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
     });
-    let mut answering = std::pin::pin!(answer(child, server));
+    let mut answering = std::pin::pin!(answer(&mut child, input));
     let (status, output) = tokio::select! {
         answered = &mut answering => answered?,
         () = &mut reading => return answering.await,
@@ -127,10 +123,10 @@ pub(super) async fn converse(
     Ok((status, output))
 }
 
-async fn answer(child: &mut Child, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
+async fn answer(child: &mut Child, input: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
     if let Some(mut stdin) = child.stdin.take() {
         // A helper that does not read its input may still answer.
-        let _ = stdin.write_all(server.as_bytes()).await;
+        let _ = stdin.write_all(input.as_bytes()).await;
     }
     let mut output = Vec::new();
     if let Some(stdout) = child.stdout.take() {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
 use lru::LruCache;
@@ -96,13 +95,11 @@ impl KubeletProviders {
         command
             .env_clear()
             .envs(std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"D7Y_")));
-        command.args(provider.args.unwrap_or_default()).kill_on_drop(true);
+        command.args(provider.args.unwrap_or_default());
         command.envs(provider.env.iter().flatten().filter_map(|it| it.get("name").zip(it.get("value"))));
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let request = json!({ "apiVersion": provider.api_version, "kind": "CredentialProviderRequest", "image": image }).to_string();
         let mut errors = Vec::new();
-        let (status, output) = timeout(self.limit, converse(&mut child, &request, &mut errors)).await??;
+        let (status, output) = timeout(self.limit, converse(command, &request, &mut errors)).await??;
         let reply = serde_json::from_slice::<Value>(&output).ok().filter(|_| status.success());
         let Some(reply) = reply else {
             let stderr = safe_to_print(&String::from_utf8_lossy(&errors));

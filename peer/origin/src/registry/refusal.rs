@@ -21,13 +21,8 @@ struct ErrorEntry {
 }
 
 /// Turns an unsuccessful answer into the error that says what to do about it.
-pub(crate) async fn refusal(
-    target: Target<'_>,
-    speaker: Speaker,
-    reply: Reply,
-    patience: &mut Patience,
-) -> OriginError {
-    let Reply { host, status, headers, body, .. } = reply;
+pub(crate) async fn refusal(target: Target<'_>, reply: Reply, patience: &mut Patience) -> OriginError {
+    let Reply { host, speaker, status, headers, body, .. } = reply;
     let registry = target.endpoint.name.clone();
     let repository = target.repository.to_owned();
     let retry_after = retry_after(&headers);
@@ -52,12 +47,11 @@ pub(crate) async fn refusal(
 /// be a secret.
 fn detail(body: &[u8]) -> Detail {
     let Ok(body) = serde_json::from_slice::<ErrorBody>(body) else { return Detail::default() };
-    let text = body.errors.into_iter().map(|entry| match (entry.code, entry.message) {
+    let mut texts = body.errors.into_iter().map(|entry| match (entry.code, entry.message) {
         (Some(code), Some(message)) => format!("{code} {message}"),
         (code, message) => code.or(message).unwrap_or_default(),
     });
-    let text = text.into_iter().find(|text| !text.trim().is_empty()).unwrap_or_default();
-    safe_to_print(&text)
+    safe_to_print(&texts.find(|text| !text.trim().is_empty()).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{HeaderMap, StatusCode};
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{CredentialError, Detail, FEW, OriginError, Speaker, Wait};
@@ -39,15 +39,15 @@ struct Key {
     repository: String,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct TokenSlot {
     /// One dance per repository at a time; the others wait and take its result.
-    turn: Arc<Semaphore>,
+    turn: Arc<tokio::sync::Mutex<()>>,
     latest: Mutex<Option<Latest>>,
     /// Tokens in a row that were refused though their service had just made them.
     stale: AtomicU32,
     /// Held by the one request that goes without a token to get the challenge.
-    first: Arc<Semaphore>,
+    first: Arc<tokio::sync::Mutex<()>>,
     /// The registry did not challenge the last request without a token.
     is_open: AtomicBool,
     /// The failure of the credential helper, if the last lookup of credentials failed there.
@@ -73,7 +73,7 @@ struct CachedRefusal {
 #[derive(Debug)]
 pub(crate) struct Tokens {
     transport: Arc<Transport>,
-    store: CredentialStore,
+    pub store: CredentialStore,
     slots: Mutex<LruCache<Key, Arc<TokenSlot>>>,
     /// The last challenge of each host, without its scope.
     challenges: Mutex<LruCache<String, Challenge>>,
@@ -130,13 +130,13 @@ impl Tokens {
 
     /// Lets one request at a time go without a token, so that concurrent requests cost one 401 and not one each. The caller holds the
     /// permit until it has a token. Returns `None` when the caller need not hold up other requests.
-    pub async fn go_first(&self, target: Target<'_>) -> Option<OwnedSemaphorePermit> {
+    pub async fn go_first(&self, target: Target<'_>) -> Option<OwnedMutexGuard<()>> {
         let slot = self.slot(target);
         let needs_token = || slot.authorization().is_none() && !slot.is_open.load(Ordering::Relaxed);
         if !needs_token() {
             return None;
         }
-        let permit = timeout(FIRST_REQUEST_WAIT, slot.first.clone().acquire_owned()).await.ok()?.ok()?;
+        let permit = timeout(FIRST_REQUEST_WAIT, slot.first.clone().lock_owned()).await.ok()?;
         needs_token().then_some(permit)
     }
 
@@ -161,8 +161,7 @@ impl Tokens {
     ) -> Result<Authorization, OriginError> {
         let slot = self.slot(target);
         let limit = self.transport.timeouts.short_response();
-        let turn = patience.run(&target.endpoint.name, Wait::Token, limit, slot.turn.acquire()).await?;
-        let _turn = turn.expect("the turns of a slot are never closed");
+        let _turn = patience.run(&target.endpoint.name, Wait::Token, limit, slot.turn.lock()).await?;
         if let Some(latest) = slot.authorization().filter(|latest| Some(latest) != rejected) {
             return Ok(latest);
         }
@@ -340,29 +339,22 @@ impl Tokens {
 
     /// A credential helper that fails gives no credentials, because public content needs none. See [`Self::explain`].
     async fn credentials(&self, target: Target<'_>) -> Result<Option<Login>, OriginError> {
-        let found = self.find_credentials(target).await;
-        let failure = match &found {
-            Err(error @ OriginError::Credentials { registry, source: CredentialError::Helper(cause) }) => {
+        let registry = &target.endpoint.name;
+        let of_pull = self.logins.lock().get(&Key::of(target)).and_then(PullLogin::active).cloned();
+        let mut found = if of_pull.is_some() { Ok(of_pull) } else { self.store.find(registry).await };
+        if let (Ok(None), Some(providers)) = (&found, &self.providers) {
+            found = Ok(providers.find(registry, target.repository).await);
+        }
+        let failed = |source| OriginError::Credentials { registry: registry.clone(), source };
+        let (found, failure) = match found {
+            Err(CredentialError::Helper(cause)) => {
                 tracing::warn!(registry, error = %cause, "failed to get registry credentials; trying without a login");
-                Some(error.clone())
+                (Ok(None), Some(failed(CredentialError::Helper(cause))))
             }
-            _ => None,
+            other => (other.map_err(failed), None),
         };
-        let found = if failure.is_some() { Ok(None) } else { found };
         *self.slot(target).helper_failure.lock() = failure;
         found
-    }
-
-    async fn find_credentials(&self, target: Target<'_>) -> Result<Option<Login>, OriginError> {
-        if let Some(login) = self.logins.lock().get(&Key::of(target)).and_then(PullLogin::active) {
-            return Ok(Some(login.clone()));
-        }
-        let registry = &target.endpoint.name;
-        let found = self.store.find(registry).await;
-        if let (Ok(None), Some(providers)) = (&found, &self.providers) {
-            return Ok(providers.find(registry, target.repository).await);
-        }
-        found.map_err(|source| OriginError::Credentials { registry: registry.clone(), source })
     }
 
     async fn dance(
@@ -388,17 +380,7 @@ impl Tokens {
     }
 
     fn slot(&self, target: Target<'_>) -> Arc<TokenSlot> {
-        let new = || {
-            Arc::new(TokenSlot {
-                turn: Arc::new(Semaphore::new(1)),
-                latest: Mutex::default(),
-                stale: AtomicU32::new(0),
-                first: Arc::new(Semaphore::new(1)),
-                is_open: AtomicBool::new(false),
-                helper_failure: Mutex::default(),
-            })
-        };
-        self.slots.lock().get_or_insert(Key::of(target), new).clone()
+        self.slots.lock().get_or_insert(Key::of(target), Arc::default).clone()
     }
 }
 

@@ -22,7 +22,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -168,7 +167,7 @@ impl FakeRegistry {
     /// Stores a blob; the layer that is returned names it. It is not a tar: its diff id is its digest.
     pub fn add_blob(&self, repository: &str, content: impl Into<Bytes>) -> LayerRef {
         let content = content.into();
-        let digest = Sha256Digest(Sha256::digest(&content).into());
+        let digest = Sha256Digest::of(&content);
         let size = content.len() as u64;
         self.state.blobs.lock().insert(format!("/v2/{repository}/blobs/{digest}"), content);
         LayerRef {
@@ -196,7 +195,7 @@ impl FakeRegistry {
     /// Stores an index or manifest under a tag and under its digest.
     pub fn add_manifest(&self, repository: &str, tag: &str, content: impl Into<Bytes>) -> Sha256Digest {
         let content = content.into();
-        let digest = Sha256Digest(Sha256::digest(&content).into());
+        let digest = Sha256Digest::of(&content);
         let mut manifests = self.state.manifests.lock();
         manifests.insert(format!("/v2/{repository}/manifests/{digest}"), content.clone());
         manifests.insert(format!("/v2/{repository}/manifests/{tag}"), content);
@@ -463,7 +462,7 @@ fn last_byte(range: &str) -> Option<usize> {
 
 /// Says which bytes there are, as most servers do.
 fn entity_tag(blob: &[u8]) -> HeaderValue {
-    let digest = Sha256Digest(Sha256::digest(&blob[..blob.len().min(1 << 16)]).into());
+    let digest = Sha256Digest::of(&blob[..blob.len().min(1 << 16)]);
     HeaderValue::from_bytes(format!("\"{}-{}\"", &digest.to_hex()[..16], blob.len()).as_bytes())
         .expect("ASCII")
 }

@@ -6,14 +6,12 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::ops::Range;
 use std::os::unix::ffi::OsStringExt;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use d7y_types::FileVersion;
 use futures_util::{StreamExt, stream};
 
-use crate::config::RetryConfig;
 use crate::error::{OriginError, TreeFault};
 use crate::net::Patience;
 use crate::read::ranged::BodyStream;
@@ -75,8 +73,7 @@ pub enum ListedKind {
 pub(crate) struct TreeClient {
     pub path: Box<dyn TreePath>,
     pub url: TreeUrl,
-    pub retry: RetryConfig,
-    pub no_progress: Duration,
+    pub patience: Patience,
     /// As in `FileAccess`.
     pub of_stranger: bool,
 }
@@ -87,7 +84,7 @@ impl TreeClient {
             patience.due().await.begin(&self.url.to_string())?;
             self.path.find(patience).await
         };
-        self.patience().retry(find).await
+        self.patience.renewed().retry(find).await
     }
 
     pub async fn list(&self) -> Result<Vec<Listed>, OriginError> {
@@ -95,7 +92,7 @@ impl TreeClient {
             patience.due().await.begin(&self.url.to_string())?;
             self.path.entries(patience).await
         };
-        let entries = self.patience().retry(list).await?;
+        let entries = self.patience.renewed().retry(list).await?;
         if entries.len() > MAX_ENTRIES {
             return Err(TreeFault::Unusable
                 .at(&self.url, format!("the directory has more than {MAX_ENTRIES} entries")));
@@ -118,16 +115,12 @@ impl TreeClient {
     }
 
     pub fn read(self, version: FileVersion, missing: Range<u64>) -> Resumed<TreeRange> {
-        Resumed::new(TreeRange { patience: self.patience(), client: self, version, missing })
+        Resumed::new(TreeRange { client: self, version, missing })
     }
 
     pub fn stream(self, version: FileVersion, range: Range<u64>) -> BodyStream {
         let next = async |mut it: Box<Resumed<TreeRange>>| Ok(it.next().await?.map(|part| (part, it)));
         stream::try_unfold(Box::new(self.read(version, range)), next).boxed()
-    }
-
-    fn patience(&self) -> Patience {
-        Patience::new(self.retry.clone(), self.no_progress)
     }
 }
 
@@ -154,7 +147,6 @@ pub(crate) struct TreeRange {
     client: TreeClient,
     version: FileVersion,
     missing: Range<u64>,
-    patience: Patience,
 }
 
 impl Retry for TreeRange {
@@ -165,7 +157,7 @@ impl Retry for TreeRange {
                 error,
                 OriginError::Changed { .. } | OriginError::Tree { fault: Absent | Denied, .. }
             );
-        if is_hidden { Err(not_seen(&self.client.url)) } else { self.patience.after(error) }
+        if is_hidden { Err(not_seen(&self.client.url)) } else { self.client.patience.after(error) }
     }
 }
 
@@ -177,12 +169,13 @@ impl Protocol for TreeRange {
         if self.missing.is_empty() {
             return Ok(None);
         }
-        self.patience.due().await.begin(&self.client.url.to_string())?;
-        Ok(Some(Some(self.client.path.read(&self.version, self.missing.clone(), &mut self.patience).await?)))
+        let TreeClient { path, url, patience, .. } = &mut self.client;
+        patience.due().await.begin(&url.to_string())?;
+        Ok(Some(Some(path.read(&self.version, self.missing.clone(), patience).await?)))
     }
 
     async fn read(&mut self, read: &mut Self::Connection) -> Result<Option<Bytes>, OriginError> {
-        let Self { client: TreeClient { path, url, .. }, version, missing, patience } = self;
+        let Self { client: TreeClient { path, url, patience, .. }, version, missing } = self;
         let reading = match read {
             Some(reading) => reading,
             None if missing.is_empty() => return Ok(None),

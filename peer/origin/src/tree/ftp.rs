@@ -25,8 +25,7 @@ use crate::config::OriginConfig;
 use crate::error::{OriginError, TreeFault, Wait};
 use crate::net::addresses::{self, Connector};
 use crate::net::{Patience, Trust};
-use crate::tree::client::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreeRead, expect_version};
-use crate::tree::dialogue::Dialogue;
+use crate::tree::client::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::{FtpTls, TreeUrl};
 
 /// `YYYYMMDDHHMMSS`, and a fraction.
@@ -35,6 +34,8 @@ const READ_BYTES: usize = 64 << 10;
 /// Lower ones are those of other services (RFC 2577, section 3).
 const LEAST_DATA_PORT: u16 = 1024;
 const ANONYMOUS: &str = "anonymous:d7y@";
+/// The fault of an unclear failure until a login has worked. It is final, because servers lock out users whose logins fail.
+const AT_FIRST: TreeFault = TreeFault::Unusable;
 const TLS_ADVICE: &str = "set caFile under origin.registries for a private CA; use ftps:// for implicit TLS and ftpes:// for explicit TLS";
 
 type Transfer = TransferStream<AsyncRustlsStream>;
@@ -46,6 +47,8 @@ pub(crate) struct FtpPath {
     login: String,
     connector: Connector,
     ca_file: Option<Box<Path>>,
+    /// The time limit for a login and the commands that follow it.
+    response: Duration,
     idle: Duration,
 }
 
@@ -65,7 +68,8 @@ impl FtpPath {
         let own = config.registries.iter().find(|entry| entry.host.eq_ignore_ascii_case(url.authority()));
         let ca_file = own.and_then(|entry| entry.ca_file.as_deref()).map(Box::from);
         let login = basic().unwrap_or_else(|| ANONYMOUS.to_owned());
-        Self { url, tls, login, connector, ca_file, idle: config.timeouts.short_idle() }
+        let (response, idle) = (config.timeouts.short_response(), config.timeouts.short_idle());
+        Self { url, tls, login, connector, ca_file, response, idle }
     }
 
     fn user_and_password(&self) -> (&str, &str) {
@@ -169,11 +173,6 @@ impl FtpPath {
             ..FileVersion::default()
         })
     }
-}
-
-#[async_trait]
-impl Dialogue for FtpPath {
-    const AT_FIRST: TreeFault = TreeFault::Unusable;
 
     async fn look(&self, unclear: TreeFault) -> Result<FileVersion, OriginError> {
         self.version_at(&mut self.log_in(unclear).await?).await
@@ -203,8 +202,8 @@ impl Dialogue for FtpPath {
         Ok(Box::new(FtpRead { data: data.map_err(failed)?, url, skip, left, idle: self.idle }))
     }
 
-    async fn list(&self, unclear: TreeFault) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let mut control = self.log_in(unclear).await?;
+    async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        let mut control = self.log_in(AT_FIRST).await?;
         if !self.url.names.is_empty() {
             control.demand("CWD", &self.path()).await?;
         }
@@ -227,6 +226,30 @@ impl Dialogue for FtpPath {
                 "the directory listing is in neither MLSD nor `ls -l` format; list the files with -i",
             )
         })
+    }
+}
+
+#[async_trait]
+impl TreePath for FtpPath {
+    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.look(TreeFault::Passing)).await?
+    }
+
+    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.look(AT_FIRST)).await?
+    }
+
+    async fn read(
+        &self,
+        version: &FileVersion,
+        range: Range<u64>,
+        patience: &mut Patience,
+    ) -> Result<Box<dyn TreeRead>, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.retrieve(version, range)).await?
+    }
+
+    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.list()).await?
     }
 }
 

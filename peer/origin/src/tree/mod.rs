@@ -1,7 +1,6 @@
 //! Origins with directories: mounted paths, WebHDFS, FTP and SFTP.
 
 pub mod client;
-pub mod dialogue;
 pub mod disk;
 pub mod ftp;
 pub mod sftp;

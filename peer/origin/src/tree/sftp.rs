@@ -18,16 +18,18 @@ use russh_sftp::client::error::Error;
 use russh_sftp::protocol::{FileAttributes, FileType, OpenFlags, SftpHandle, StatusCode};
 use tokio::net::UnixStream;
 
+use crate::config::Timeouts;
 use crate::error::{OriginError, TreeFault, Wait};
 use crate::net::Patience;
-use crate::tree::client::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreeRead, expect_version};
-use crate::tree::dialogue::Dialogue;
+use crate::tree::client::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::TreeUrl;
 
 /// The most that every server gives at once (draft-ietf-secsh-filexfer-02, section 3).
 const READ_BYTES: u64 = 32 << 10;
 /// Together the window of OpenSSH's channel.
 const READS_AT_ONCE: usize = 64;
+/// The fault of an unclear failure until a login has worked. It is final, because servers lock out users whose logins fail.
+const AT_FIRST: TreeFault = TreeFault::Denied;
 
 /// The socket at which a caller lends its `ssh`; shown, the value of the header [`Self::HEADER`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,11 +70,13 @@ pub(crate) struct SftpPath {
     url: TreeUrl,
     path: String,
     socket: SshSocket,
+    /// The time limit for a login and the commands that follow it.
+    response: Duration,
     idle: Duration,
 }
 
 impl SftpPath {
-    pub fn new(url: TreeUrl, headers: &HeaderMap, idle: Duration) -> Result<Self, OriginError> {
+    pub fn new(url: TreeUrl, headers: &HeaderMap, timeouts: &Timeouts) -> Result<Self, OriginError> {
         let no_ssh = || {
             TreeFault::Denied
                 .at(&url, "SFTP needs the caller's own ssh; download the file with `d7y get URL`")
@@ -80,7 +84,7 @@ impl SftpPath {
         let socket = SshSocket::of(headers).ok_or_else(no_ssh)?;
         let path = String::from_utf8([b"/", &url.names.join(&b'/')[..]].concat());
         let path = path.map_err(|_| TreeFault::Absent.at(&url, "SFTP file names must be UTF-8"))?;
-        Ok(Self { url, path, socket, idle })
+        Ok(Self { url, path, socket, response: timeouts.short_response(), idle: timeouts.short_idle() })
     }
 
     /// A login that is refused looks here like a server that is away: either is `unclear`.
@@ -114,11 +118,6 @@ impl SftpPath {
         let entity_tag = format!("{time}-{}", self.socket.account);
         Ok((handle, FileVersion { entity_tag, bytes, ..FileVersion::default() }))
     }
-}
-
-#[async_trait]
-impl Dialogue for SftpPath {
-    const AT_FIRST: TreeFault = TreeFault::Denied;
 
     async fn look(&self, unclear: TreeFault) -> Result<FileVersion, OriginError> {
         Ok(self.open(&self.session(unclear).await?).await?.1)
@@ -141,8 +140,8 @@ impl Dialogue for SftpPath {
         Ok(Box::new(SftpRead { parts, url: self.url.clone(), idle: self.idle }))
     }
 
-    async fn list(&self, unclear: TreeFault) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let (session, refused) = (self.session(unclear).await?, |error| refusal(&self.url, &error));
+    async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        let (session, refused) = (self.session(AT_FIRST).await?, |error| refusal(&self.url, &error));
         let handle = session.opendir(&self.path).await.map_err(refused)?.handle;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while entries.len() <= MAX_ENTRIES && bytes <= MAX_LISTING_BYTES {
@@ -161,6 +160,30 @@ impl Dialogue for SftpPath {
             }
         }
         Err(TreeFault::Unusable.at(&self.url, format!("the directory has more than {MAX_ENTRIES} entries")))
+    }
+}
+
+#[async_trait]
+impl TreePath for SftpPath {
+    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.look(TreeFault::Passing)).await?
+    }
+
+    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.look(AT_FIRST)).await?
+    }
+
+    async fn read(
+        &self,
+        version: &FileVersion,
+        range: Range<u64>,
+        patience: &mut Patience,
+    ) -> Result<Box<dyn TreeRead>, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.retrieve(version, range)).await?
+    }
+
+    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        patience.run(&self.url.server, Wait::Response, self.response, self.list()).await?
     }
 }
 

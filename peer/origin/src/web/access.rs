@@ -7,6 +7,9 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use crate::config::OriginConfig;
+use crate::net::addresses::Reach;
+
 /// Headers that are about the connection, or about the part and the version that are asked for: those are not the caller's.
 const OURS: [HeaderName; 11] = [
     ACCEPT_ENCODING,
@@ -79,6 +82,12 @@ impl FileAccess {
 
     pub fn is_for_pod(&self) -> bool {
         self.of_pod
+    }
+
+    /// The hosts that the URL may lead to. `None` if this access adds no restriction.
+    pub(crate) fn reach(&self, config: &OriginConfig) -> Option<Reach> {
+        let restricted = if self.of_pod { Reach::Public } else { Reach::Guarded };
+        (self.of_pod || self.of_stranger).then(|| restricted(config.hosts()))
     }
 
     /// The same reach without the caller's headers.

@@ -87,9 +87,9 @@ impl FileClient {
 
     /// Finds the current version; asks for none of the file's bytes, or for one.
     pub async fn head(&self) -> Result<FileHead, OriginError> {
-        self.patiently(async |client, patience| match client.ask_head(patience).await? {
-            Ok(head) => Ok(head),
-            Err(_) => client.first_byte(patience).await,
+        self.patiently(async |client, patience| match client.head_if_implemented(patience).await? {
+            Some(head) => Ok(head),
+            None => client.first_byte(patience).await,
         })
         .await
     }
@@ -100,35 +100,19 @@ impl FileClient {
         &self,
         patience: &mut Patience,
     ) -> Result<Option<FileHead>, OriginError> {
-        match self.ask_head(patience).await? {
-            Ok(head) => Ok(Some(head)),
-            Err(Some(StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED))
-                if !is_signed(self.url.as_str()) =>
-            {
-                Ok(None)
+        match self.follow(Hop::first(self.url.clone()), Want::Head, Want::Head, patience).await {
+            Ok(reply) if reply.status.is_success() => return Ok(Some(reply.head)),
+            Ok(reply) if reply.status.as_u16() == 429 || retry_after(&reply.headers).is_some() => {
+                return Err(reply.refusal());
             }
-            Err(_) => self.first_byte(patience).await.map(Some),
+            Ok(reply) if matches!(reply.status.as_u16(), 405 | 501) && !is_signed(self.url.as_str()) => {
+                return Ok(None);
+            }
+            Err(error) if !is_hang_up(&error) => return Err(error.for_file()),
+            // This failure says nothing about a GET. A signed URL is valid for one method, and many applications route only GET.
+            _ => {}
         }
-    }
-
-    /// The inner error is a failure that says nothing about a GET, with its status if there was a response. A signed URL is valid for
-    /// one method, and many applications route only GET.
-    async fn ask_head(
-        &self,
-        patience: &mut Patience,
-    ) -> Result<Result<FileHead, Option<StatusCode>>, OriginError> {
-        let reply = match self.follow(Hop::first(self.url.clone()), Want::Head, Want::Head, patience).await {
-            Ok(reply) => reply,
-            Err(error) if is_hang_up(&error) => return Ok(Err(None)),
-            Err(error) => return Err(error.for_file()),
-        };
-        if reply.status.is_success() {
-            Ok(Ok(reply.head))
-        } else if reply.status == StatusCode::TOO_MANY_REQUESTS || retry_after(&reply.headers).is_some() {
-            Err(reply.refusal())
-        } else {
-            Ok(Err(Some(reply.status)))
-        }
+        self.first_byte(patience).await.map(Some)
     }
 
     /// The head of a GET of one byte.
@@ -255,8 +239,8 @@ impl FileClient {
             headers.extend(part.headers());
             hop.cookies.send(&hop.url, &mut headers);
             let (if_paused, lane) = (self.if_paused, lane(part, is_storage, patience));
-            let method = part.method();
-            let ask = Ask { if_paused, lane, method, headers, ..Ask::get(&self.client, &hop.url) };
+            let (speaker, method) = (hop.speaker, part.method());
+            let ask = Ask { speaker, if_paused, lane, method, headers, ..Ask::get(&self.client, &hop.url) };
             let reply = self.transport.send(ask, patience).await?;
             hop.is_hub |= reply.headers.contains_key("x-repo-commit");
             if !is_redirect(reply.status) {

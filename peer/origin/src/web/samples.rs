@@ -5,7 +5,6 @@
 use d7y_types::{ByteRange, FileVersion, Sha256Digest};
 use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
-use sha2::{Digest, Sha256};
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::web::identity::{SAMPLED, is_dated};
@@ -66,8 +65,7 @@ pub async fn read_samples<F: Future<Output = Result<Vec<u8>, OriginError>>>(
 }
 
 pub(crate) fn with_hash_of(samples: &[u8], mut version: FileVersion) -> FileVersion {
-    let hash = Sha256Digest(Sha256::digest(samples).into());
-    version.entity_tag.push_str(&format!("{SAMPLED}{:.16}", hash.to_hex()));
+    version.entity_tag.push_str(&format!("{SAMPLED}{:.16}", Sha256Digest::of(samples).to_hex()));
     version
 }
 

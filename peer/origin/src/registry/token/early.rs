@@ -3,22 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 
 use super::{Key, Target, Tokens};
 use crate::net::Patience;
 use crate::registry::challenge::Challenge;
-use crate::registry::credentials::CredentialStore;
 use crate::registry::grant::{PullAccess, PullToken};
 
 /// Half of the shortest life that the token specification allows.
 const LEAST_LENT_LIFE: Duration = Duration::from_secs(30);
 
 impl Tokens {
-    pub fn store(&self) -> &CredentialStore {
-        &self.store
-    }
-
     /// Gets a token with the challenge that the host sent last, for whichever repository. After a failure the next request fetches
     /// a new challenge, and reports the error if it persists.
     pub async fn log_in_early(&self, target: Target<'_>, patience: &mut Patience) {
@@ -32,8 +27,8 @@ impl Tokens {
         }
     }
 
-    /// No token is requested for the repository while its only permit is taken.
-    pub fn turn(&self, target: Target<'_>) -> Arc<Semaphore> {
+    /// No token is requested for the repository while this is locked.
+    pub fn turn(&self, target: Target<'_>) -> Arc<Mutex<()>> {
         self.slot(target).turn.clone()
     }
 

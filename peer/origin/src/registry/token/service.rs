@@ -53,11 +53,12 @@ impl Tokens {
             headers.insert(AUTHORIZATION, basic(user, password));
         }
         let unusable = || OriginError::Protocol { host: host_and_port(&url), fault: ProtocolFault::Token };
-        let if_paused = target.endpoint.if_paused();
-        let ask = Ask { if_paused, method, headers, body, ..Ask::get(&target.endpoint.client, &url) };
+        let (speaker, if_paused) = (Speaker::TokenService, target.endpoint.if_paused());
+        let ask =
+            Ask { speaker, if_paused, method, headers, body, ..Ask::get(&target.endpoint.client, &url) };
         let reply = self.transport.send(ask, patience).await?;
         if !reply.status.is_success() {
-            return Err(refusal(target, Speaker::TokenService, reply, patience).await);
+            return Err(refusal(target, reply, patience).await);
         }
         let body = reply.body.read_document(MAX_RECORD_BYTES, patience).await.map_err(|_| unusable())?;
         let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
