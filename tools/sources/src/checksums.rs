@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use d7y_types::Sha256Digest;
 use globset::GlobSet;
-use sha2::{Digest, Sha256};
 
 use super::found::{Found, below};
 use super::typed;
@@ -33,7 +32,7 @@ impl Checksums {
     /// Reads a file, or standard input for `-`.
     pub fn read(path: &Path) -> Result<Self> {
         let text = typed::read(path)?;
-        let own = path.file_name().map(|name| (name.into(), Sha256Digest(Sha256::digest(&text).into())));
+        let own = path.file_name().map(|name| (name.into(), Sha256Digest::of(&text)));
         Ok(Self { own, ..Self::parse(&text)? })
     }
 

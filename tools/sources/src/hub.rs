@@ -231,7 +231,8 @@ impl Repository {
         // Signed URLs would bypass the cache of a peer's hub endpoint.
         let mut caches = answer.headers().get_all("cache-status").iter();
         ensure!(!caches.any(|cache| cache.as_bytes().starts_with(b"d7y;")), "the hub is a peer");
-        let batch: Batch = document(answer, &self.budget.separate()).await?;
+        // This request is no part of the listing, so it has its own budget.
+        let batch: Batch = document(answer, &ListingBudget::new(&self.choice)).await?;
         Ok(batch.signed_urls(&self.hub))
     }
 }

@@ -22,18 +22,12 @@ pub fn parse(text: &[u8]) -> Result<Vec<Found>> {
     let (mut files, mut places) = (Vec::<Found>::new(), HashMap::<PathBuf, usize>::new());
     typed::parse_lines(text, "--input-file", |line| {
         let file = entry(typed::utf8(line)?)?;
-        match places.get(&file.path) {
+        let place = *places.entry(file.path.clone()).or_insert(files.len());
+        match files.get(place) {
             Some(earlier) => {
-                ensure!(
-                    files[*earlier] == file,
-                    "an earlier line also writes {:?}; give each a path",
-                    file.path
-                );
+                ensure!(*earlier == file, "an earlier line also writes {:?}; give each a path", file.path)
             }
-            None => {
-                places.insert(file.path.clone(), files.len());
-                files.push(file);
-            }
+            None => files.push(file),
         }
         Ok(())
     })?;

@@ -51,11 +51,6 @@ impl ListingBudget {
         Self { is_volume: choice.origin.is_for_tenant, ..Self::default() }
     }
 
-    /// The same limits, for a request that is no part of this listing.
-    pub fn separate(&self) -> Self {
-        Self { is_volume: self.is_volume, ..Self::default() }
-    }
-
     /// The most bytes of one page. `usual` applies outside volumes.
     pub fn page_limit(&self, usual: usize) -> usize {
         if self.is_volume { MAX_VOLUME_PAGE_BYTES } else { usual }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use d7y_origin::{Forwarder, Hub, RepositoryName as Name};
 use d7y_proto::local::Header;
 use d7y_types::FileVersion;
 use http::header::COOKIE;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
 
 use super::args::{Choice, HubAccess};
@@ -93,12 +93,11 @@ impl Model {
         let Name { owner, repository, revision, .. } = &self.name;
         let url = self.url(&["repo", "files"], [("Revision", revision), ("Recursive", "True")]);
         let answer = self.forwarder.ask(Method::GET, &url, self.login()?).await?;
-        if !answer.status().is_success() {
-            bail!(
-                "ModelScope answers {} for {owner}/{repository}@{revision}; check the name; a private model needs MODELSCOPE_API_TOKEN",
-                answer.status()
-            );
-        }
+        ensure!(
+            answer.status().is_success(),
+            "ModelScope answers {} for {owner}/{repository}@{revision}; check the name; a private model needs MODELSCOPE_API_TOKEN",
+            answer.status()
+        );
         let Answer { data: Listing { files } } = document(answer, &self.budget).await?;
         ensure!(
             files.len() != MOST_LISTED,
@@ -128,21 +127,14 @@ impl Model {
     }
 
     fn login(&self) -> Result<HeaderMap> {
-        let mut headers = HeaderMap::new();
-        if let Some(cookie) = &self.cookie {
-            headers.insert(
-                COOKIE,
-                cookie.as_bytes().try_into().context("MODELSCOPE_API_TOKEN is more than one line")?,
-            );
-        }
-        Ok(headers)
+        let cookie = self.cookie.as_ref().map(|cookie| HeaderValue::from_bytes(cookie.as_bytes()));
+        let cookie = cookie.transpose().context("MODELSCOPE_API_TOKEN is more than one line")?;
+        Ok(cookie.map(|cookie| (COOKIE, cookie)).into_iter().collect())
     }
 
     fn url(&self, end: &[&str], query: [(&str, &str); 2]) -> String {
-        let (mut url, model) = (
-            self.hub.url("/").expect("the hub's root is in the hub"),
-            ["api", "v1", "models", &self.name.owner, &self.name.repository],
-        );
+        let mut url = self.hub.url("/").expect("the hub's root is in the hub");
+        let model = ["api", "v1", "models", &self.name.owner, &self.name.repository];
         url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(model).extend(end);
         url.query_pairs_mut().extend_pairs(query);
         url.into()

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use d7y_origin::{Permission, RepositoryName, Snapshot, SnapshotRead};
+use d7y_origin::{MAX_GIT_FILE_BYTES, Permission, RepositoryName, Snapshot, SnapshotRead};
 use d7y_peer_client::LocalClient;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{FileProgress, GetFile};
@@ -18,8 +18,6 @@ use crate::node_peer;
 
 /// Longer than any wait of `Hub::find_snapshot`.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The hub keeps larger files in Git LFS. If a listing omits the digest of one, the hub is asked for it.
-const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
 /// The most requests that a check of the caller's right takes. It saves one for each small file.
 const PERMISSION_REQUESTS: usize = 3;
 
@@ -54,7 +52,7 @@ impl Repository {
         self.snapshots.has_many_small_files.get_or_init(|| small_files > PERMISSION_REQUESTS);
     }
 
-    /// The repository and commit of a file outside Git LFS.
+    /// The repository and commit of a file outside Git LFS. If a listing omits the digest of a larger file, the hub is asked for it.
     fn small_file(&self, found: &Found) -> Option<RepositoryName> {
         let is_small = found.digest.is_none() && (1..=MAX_GIT_FILE_BYTES).contains(&found.version.bytes?);
         let file = self.name_in(&found.name).filter(|_| is_small)?;
