@@ -91,10 +91,13 @@ impl Directories {
         let default = data.default_path();
         let is_copy = |path: &Path| moving::is_copy(&below(root, path));
         let mut unrecorded = [configured.unwrap_or(&default), &default];
+        // The daemons ignore the record, so the default directory is in use if the user has deleted the key.
+        let in_use = (unrecorded[0] == default && !is_copy(&default)).then_some(default.as_path());
         // The user may have named the new store in the file, and its copy may have been interrupted.
         unrecorded.sort_by_key(|path| data == Data::Store && is_copy(path));
         let directory = |path: &Path| Directory { is_own: is_below_home(path), path: path.to_owned() };
-        let mut candidates = self.recorded(data).cloned().into_iter().chain(unrecorded.map(directory));
+        let known = in_use.map(directory).into_iter().chain(self.recorded(data).cloned());
+        let mut candidates = known.chain(unrecorded.map(directory));
         candidates.find(|directory| moving::has_data(&below(root, &directory.path)))
     }
 

@@ -128,6 +128,15 @@ impl Plan {
             let configured = settings::installed_directory(&self.root, data);
             let current = record.current(data, &self.root, configured.as_deref());
             let usual = current.as_ref().map(|current| current.path.clone());
+            let stale = record
+                .recorded(data)
+                .map(|recorded| &recorded.path)
+                .filter(|path| Some(*path) != usual.as_ref() && moving::has_data(&below(&self.root, path)));
+            self.warnings.extend(
+                stale.map(|path| {
+                    format!("{} is no longer used and is kept; delete it manually", path.display())
+                }),
+            );
             let usual = usual.or_else(|| data.following(&self.root, containerd_root.as_ref()?));
             // A key that is there stays, so that the file does not change.
             if let Some(usual) = usual.filter(|usual| *usual != data.default_path() || configured.is_some()) {

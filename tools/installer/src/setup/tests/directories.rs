@@ -224,6 +224,24 @@ fn a_failed_move_takes_back_an_edit_by_hand() {
 }
 
 #[test]
+fn default_directories_in_use_replace_a_stale_record() {
+    let (host, journal) = (Host::new(), &mut Journal::default());
+    host.configure("store: {directory: /data/p}", "rootDirectory: /data/s");
+    host.set_up(WITH_EXTRA, journal);
+    for directory in ["data/p", "data/s", "var/lib/d7y/peer", "var/lib/d7y/snapshotter"] {
+        host.write(&format!("{directory}/format"), "");
+    }
+    host.write("etc/d7y/peer.yaml", "{}");
+    host.write("etc/d7y/snapshotter.yaml", "{}");
+    host.configure("{}", "{}");
+    let warnings = host.plan_from(WITH_EXTRA, "staging").unwrap().warnings;
+    assert_eq!(warnings.iter().filter(|warning| warning.contains("no longer used")).count(), 2);
+    host.set_up(WITH_EXTRA, journal);
+    assert_eq!(host.directories(), [Value::Null, Value::Null]);
+    assert_eq!(Directories::load(host.0.path()), Directories::default());
+}
+
+#[test]
 fn a_killed_move_is_repeated_or_finished() {
     let host = Host::installed();
     let plan = || host.plan_from(NODE, "staging").unwrap();
