@@ -40,15 +40,15 @@ pub enum Request {
     },
 }
 
-/// An Event about a pod's model volume. The snapshotter of 0.3.0 reports only failures, without the last three fields.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+/// An Event about a pod's model volume.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct VolumeEvent {
     pub namespace: String,
     pub name: String,
     pub uid: String,
     pub message: String,
-    pub reason: Option<String>,
+    pub reason: String,
     pub is_normal: bool,
     /// Of a pod's Events with the same topic, only one is recorded in a while.
     pub topic: String,

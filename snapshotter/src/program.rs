@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use d7y_fuse::process::{ReclaimProtection, protect_from_reclaim};
+use d7y_fuse::process::protect_from_reclaim;
 
 use crate::daemon::DAEMON;
 use crate::layers::{aliases, lookups, page_cache};
@@ -16,7 +16,12 @@ pub fn main(version: &'static str) -> ExitCode {
     }
     let protection = protect_from_reclaim();
     DAEMON.with_version(version).main(|config, tasks| {
-        report(&protection);
+        // In the log, and not where somebody only asks for the version.
+        for (what, outcome) in &protection {
+            if let Err(error) = outcome {
+                tracing::warn!(%error, "failed to set {what}; reads may stall when memory is low");
+            }
+        }
         start(config, tasks)
     })
 }
@@ -30,16 +35,5 @@ fn run_as_child() -> Option<io::Result<()>> {
         aliases::CHILD_NAME => Some(aliases::serve(arguments.next()?.as_ref(), io::stdin().lock())),
         confine::CHILD_NAME => Some(confine::exec(arguments)),
         _ => None,
-    }
-}
-
-/// In the log, and not where somebody only asks for the version.
-fn report(protection: &ReclaimProtection) {
-    for (what, outcome) in
-        [("PR_SET_IO_FLUSHER", &protection.io_flusher), ("oom_score_adj", &protection.oom_score)]
-    {
-        if let Err(error) = outcome {
-            tracing::warn!(%error, "failed to set {what}; reads may stall when memory is low");
-        }
     }
 }

@@ -10,7 +10,6 @@ use nix::sys::stat::Mode;
 #[derive(Debug)]
 pub struct FuseDevice {
     pub(crate) fd: OwnedFd,
-    pub(crate) mount_point: Option<PathBuf>,
     pub(crate) ledger: Option<PathBuf>,
     pub(crate) resends: bool,
 }
@@ -36,14 +35,14 @@ impl FuseDevice {
         let (kind, flags, data) = privileges.arguments(&fd);
         nix::mount::mount(Some("d7y"), target, Some(kind), flags, Some(data.as_str()))
             .map_err(|errno| DeviceError::Mount { target: target.into(), source: errno.into() })?;
-        Ok(Self { fd, mount_point: Some(target.into()), ledger: None, resends: true })
+        Ok(Self { fd, ledger: None, resends: true })
     }
 
     /// Takes over a connection whose descriptor was parked elsewhere.
     pub fn from_fd(fd: OwnedFd) -> Result<Self, DeviceError> {
         // The serving threads wait in epoll, never in `read`, so that they can be stopped without losing a request.
         rustix::io::ioctl_fionbio(&fd, true).map_err(|errno| DeviceError::Open(errno.into()))?;
-        Ok(Self { fd, mount_point: None, ledger: None, resends: true })
+        Ok(Self { fd, ledger: None, resends: true })
     }
 
     /// Where what has not been answered is written down, on kernels that do not send it again (before 6.9): the next server of the

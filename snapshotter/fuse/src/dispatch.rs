@@ -107,9 +107,6 @@ impl Dispatcher {
         if self.filesystem.resolves_handles() {
             also |= protocol::Capabilities::EXPORT_SUPPORT;
         }
-        if self.filesystem.allows_id_mapping() {
-            also |= protocol::Capabilities::ALLOW_IDMAP;
-        }
         let background = self.filesystem.background_reads();
         let (payload, agreed) = protocol::init_reply(request, process::page_bytes(), also, background);
         if request.major != ABI_MAJOR || request.minor < MIN_KERNEL_MINOR {

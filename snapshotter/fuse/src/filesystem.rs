@@ -58,11 +58,6 @@ pub trait Filesystem: Send + Sync + 'static {
         BackgroundReads::default()
     }
 
-    /// True if containers with a user namespace may get idmapped mounts of it (Linux 6.12). Requests then name no user.
-    fn allows_id_mapping(&self) -> bool {
-        false
-    }
-
     /// True for one that answers opens through [`crate::Opens`]. The kernel then counts it as a stacked filesystem.
     fn passes_through(&self) -> bool {
         false

@@ -104,10 +104,6 @@ impl Filesystem for NoFiles {
     fn read_directory(&self, _: NodeId, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
         Ok(())
     }
-
-    fn allows_id_mapping(&self) -> bool {
-        true
-    }
 }
 
 struct Probe<'a> {

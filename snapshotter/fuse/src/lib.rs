@@ -44,7 +44,7 @@ mod reply;
 mod session;
 mod unserved;
 
-pub use background::{BackgroundReads, set_background_reads};
+pub use background::BackgroundReads;
 pub use cached::cached_bytes;
 pub use device::{DeviceError, FuseDevice, Privileges};
 pub use filesystem::{Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Timestamp};

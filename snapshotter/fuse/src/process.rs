@@ -7,22 +7,16 @@ use rustix::process::configure_io_flusher_behavior;
 /// Just above "never kill": the kernel reserves -1000 for that, and a leak of ours must not take the node down.
 const OOM_SCORE_ADJ: &str = "-999";
 
-/// What [`protect_from_reclaim`] achieved. A refusal usually means a missing CAP_SYS_RESOURCE.
-#[derive(Debug)]
-pub struct ReclaimProtection {
-    /// Allocations of this thread, and of threads that it starts, do not wait for I/O (`PR_SET_IO_FLUSHER`), which
-    /// could be I/O to ourselves.
-    pub io_flusher: io::Result<()>,
-    /// The out-of-memory killer takes others first.
-    pub oom_score: io::Result<()>,
-}
-
 /// Protects the process as far as its privileges go. Call it in `main`, before the first thread.
-pub fn protect_from_reclaim() -> ReclaimProtection {
-    ReclaimProtection {
-        io_flusher: configure_io_flusher_behavior(true).map_err(io::Error::from),
-        oom_score: std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ),
-    }
+///
+/// Returns the name and the result of each setting. A refusal usually means a missing CAP_SYS_RESOURCE.
+pub fn protect_from_reclaim() -> [(&'static str, io::Result<()>); 2] {
+    [
+        // Allocations of this thread, and of threads that it starts, do not wait for I/O, which could be I/O to ourselves.
+        ("PR_SET_IO_FLUSHER", configure_io_flusher_behavior(true).map_err(io::Error::from)),
+        // The out-of-memory killer takes others first.
+        ("oom_score_adj", std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ)),
+    ]
 }
 
 /// The calling thread's part of it, for threads that somebody else may have started first; a refusal has been reported
@@ -43,7 +37,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_told_and_harmless() {
-        let ReclaimProtection { io_flusher, .. } = protect_from_reclaim();
+        let [(_, io_flusher), _] = protect_from_reclaim();
         if let Err(error) = io_flusher {
             assert!(matches!(error.raw_os_error(), Some(libc::EPERM | libc::EINVAL)), "{error}");
         }

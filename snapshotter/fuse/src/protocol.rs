@@ -61,7 +61,8 @@ impl Capabilities {
     const INIT_EXT: u64 = 1 << 30;
     pub(crate) const PASSTHROUGH: u64 = 1 << 37;
     const HAS_RESEND: u64 = 1 << 39;
-    pub(crate) const ALLOW_IDMAP: u64 = 1 << 40;
+    /// Containers with a user namespace may get idmapped mounts (Linux 6.12). Requests then name no user.
+    const ALLOW_IDMAP: u64 = 1 << 40;
 
     const WANTED: u64 = Self::ASYNC_READ
         | Self::DO_READDIRPLUS
@@ -74,7 +75,8 @@ impl Capabilities {
         | Self::CACHE_SYMLINKS
         | Self::NO_OPENDIR_SUPPORT
         | Self::INIT_EXT
-        | Self::HAS_RESEND;
+        | Self::HAS_RESEND
+        | Self::ALLOW_IDMAP;
 
     pub(crate) fn resend(self) -> bool {
         self.0 & Self::HAS_RESEND != 0

@@ -19,7 +19,7 @@ use crate::device::FuseDevice;
 use crate::dispatch::Dispatcher;
 use crate::filesystem::{Errno, Filesystem, NodeId};
 use crate::ledger::{Inbox, Ledger, Slot};
-use crate::{mounts, process, protocol};
+use crate::{process, protocol};
 
 /// Reply buffers beyond one per serving thread, for replies that come from elsewhere.
 const SPARE_BUFFERS: usize = 2;
@@ -102,24 +102,18 @@ pub enum SessionError {
 }
 
 impl Session {
-    /// Serves `device` with `threads` threads. When it returns, a fresh mount is initialised, its read-ahead raised to
-    /// [`mounts::READ_AHEAD_KB`]; an attached one has been asked to resend.
+    /// Serves `device` with `threads` threads. When it returns, a fresh mount is initialised, and an attached one has been asked to resend.
     pub fn start(
         device: FuseDevice,
         filesystem: Arc<dyn Filesystem>,
         start: Start,
         threads: NonZeroUsize,
     ) -> Result<Self, SessionError> {
-        let FuseDevice { fd, mount_point, ledger, resends } = device;
+        let FuseDevice { fd, ledger, resends } = device;
         let channel = Arc::new(Channel::new(fd, threads.get() + SPARE_BUFFERS));
         let dispatcher = Arc::new(Dispatcher { channel: Arc::clone(&channel), filesystem });
         if start == Start::Fresh {
             shake_hands(&dispatcher)?;
-            if let Some(mount_point) = &mount_point
-                && let Err(error) = mounts::set_read_ahead_kb(mount_point, mounts::READ_AHEAD_KB)
-            {
-                tracing::warn!(%error, mount_point = %mount_point.display(), "failed to raise the read-ahead; reads will be slow");
-            }
             let resends = resends && channel.negotiated.get().is_some_and(|agreed| agreed.resend());
             if let Some(path) = ledger.as_ref().filter(|_| !resends) {
                 let ledger = Ledger::create(path).map_err(SessionError::Ledger)?;

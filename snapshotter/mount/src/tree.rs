@@ -148,10 +148,6 @@ impl Filesystem for Served {
         true
     }
 
-    fn allows_id_mapping(&self) -> bool {
-        true
-    }
-
     fn open(&self, node: NodeId, reply: OpenReply) {
         // The kernel opens only regular files this way.
         self.files.open(number(node), reply);

@@ -19,7 +19,7 @@ impl Containers {
         is_served: bool,
     ) -> Result<Vec<Mount>, SnapshotError> {
         let (row, is_lazy) = (Arc::clone(&chain[0]), chain.iter().any(|row| row.remote.is_some()));
-        let runtimes = self.runtimes.as_ref().filter(|runtimes| is_lazy || runtimes.has_disks());
+        let runtimes = self.runtimes.as_ref().filter(|_| is_lazy || self.parts.config.vm.has_disks());
         let Some(runtimes) = runtimes.filter(|_| row.kind == Kind::Active && is_container(&row.name)) else {
             return Ok(stack.mounts());
         };

@@ -191,7 +191,15 @@ impl Containers {
             let unpacked = work.await;
             if unpacked.is_ok() {
                 this.parts.metrics.layer_unpacked();
-                this.reporter.left().add(remote.chain_id, left_view(&remote, format!("{reason:?}"), why));
+                let (manifest, layer) = (remote.manifest.to_string(), Some(remote.layer.digest.to_string()));
+                let left = LeftView {
+                    reference: remote.reference,
+                    manifest,
+                    layer,
+                    outcome: format!("{reason:?}"),
+                    why,
+                };
+                this.reporter.left().add(remote.chain_id, left);
             }
             this.unpackings.lock().remove(&id);
             unpacked.map_err(Arc::new)
@@ -277,15 +285,4 @@ impl Containers {
 
 fn lease_id(snapshot: SnapshotId) -> String {
     format!("{LEASE_PREFIX}{snapshot}")
-}
-
-/// For `d7y image status`.
-fn left_view(remote: &RemoteLayer, outcome: String, why: String) -> LeftView {
-    LeftView {
-        reference: remote.reference.clone(),
-        manifest: remote.manifest.to_string(),
-        layer: Some(remote.layer.digest.to_string()),
-        outcome,
-        why,
-    }
 }

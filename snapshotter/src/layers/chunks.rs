@@ -74,7 +74,7 @@ impl Present {
             let mut bytes = [0; BITMAP_READ_BYTES];
             let wanted = ((chunks.end as usize).div_ceil(8) - first).min(BITMAP_READ_BYTES);
             // A file that ends early says that the rest is missing.
-            read_fully(&self.file, &mut bytes[..wanted], first as u64)?;
+            self.file.read_at(&mut bytes[..wanted], first as u64)?;
             let end = chunks.end.min(((first + wanted) * 8) as u32);
             for chunk in at..end {
                 let byte = chunk as usize / 8;
@@ -87,18 +87,6 @@ impl Present {
         }
         Ok(found)
     }
-}
-
-/// As much as there is.
-fn read_fully(file: &File, mut into: &mut [u8], mut at: u64) -> io::Result<()> {
-    while !into.is_empty() {
-        let got = file.read_at(into, at)?;
-        if got == 0 {
-            break;
-        }
-        (into, at) = (&mut into[got..], at + got as u64);
-    }
-    Ok(())
 }
 
 #[cfg(test)]

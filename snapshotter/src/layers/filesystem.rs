@@ -240,10 +240,6 @@ impl Filesystem for LayerFilesystem {
         BlobFiles::is_blob(node)
     }
 
-    fn allows_id_mapping(&self) -> bool {
-        true
-    }
-
     fn resolves_handles(&self) -> bool {
         true
     }

@@ -34,10 +34,6 @@ impl Pins {
         }
     }
 
-    pub fn replace(&self, layers: BTreeSet<Sha256Digest>) {
-        self.replace_with(|| layers);
-    }
-
     /// Whoever adds a layer while the others are being looked for adds it to them.
     pub fn replace_with(&self, look: impl FnOnce() -> BTreeSet<Sha256Digest>) {
         let mut wanted = self.wanted.lock();

@@ -252,26 +252,21 @@ impl Reader {
         None
     }
 
-    fn wait(self: &Arc<Self>, source: &Arc<Source>, waiting: Waiting, reply: ReadReply) {
+    fn wait(self: &Arc<Self>, source: &Arc<Source>, waiting: Waiting, mut reply: ReadReply) {
         let (reader, source) = (Arc::clone(self), Arc::clone(source));
         let missed = async move {
             // A chunk may be here by the time the peer is asked for it, and the disk give it to nobody.
-            if let Some(unread) = reader.miss(&source, waiting, reply).await {
-                let reply = refused(&source, waiting.range, unread);
-                drop(reader.miss(&source, Waiting { unreadable: true, ..waiting }, reply).await);
+            for unreadable in [waiting.unreadable, true] {
+                let device = match reader.obtain(&source, Waiting { unreadable, ..waiting }).await {
+                    Some(Readable::FromDevice(device)) => device,
+                    Some(Readable::Bytes(bytes)) => return reply.data(&bytes),
+                    None => return reply.error(Errno::IO),
+                };
+                let Err(unread) = reply.file(device.file(), waiting.range) else { return };
+                reply = refused(&source, waiting.range, unread);
             }
         };
         self.waiting.spawn_on(missed, &self.runtime);
-    }
-
-    /// Gives the reply back when the device did not answer it in the end.
-    async fn miss(&self, source: &Source, waiting: Waiting, reply: ReadReply) -> Option<Unread> {
-        match self.obtain(source, waiting).await {
-            Some(Readable::FromDevice(device)) => return reply.file(device.file(), waiting.range).err(),
-            Some(Readable::Bytes(bytes)) => reply.data(&bytes),
-            None => reply.error(Errno::IO),
-        }
-        None
     }
 
     /// Fetches a missing range, and logs and counts the outcome. None if the read fails.

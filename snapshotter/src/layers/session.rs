@@ -77,11 +77,6 @@ impl Connection {
         };
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);
         let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
-        if start == Start::Attached
-            && let Err(error) = d7y_fuse::set_background_reads(&place.fuse(), filesystem.background_reads())
-        {
-            tracing::warn!(%error, "failed to raise the FUSE mount's limit on pending reads; many reads that wait for one image may delay other containers");
-        }
         let session = Session::start(device.with_ledger(place.requests()), filesystem, start, threads)?;
         if let Err(error) = mounts::set_read_ahead_kb(&place.fuse(), mounts::LAZY_READ_AHEAD_KB) {
             tracing::warn!(%error, "failed to set the read-ahead; containers may fetch more data than they need");

@@ -2,7 +2,7 @@ mod caching;
 mod chain;
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -271,7 +271,7 @@ impl Layers {
         let records = self.parts.registry.records();
         self.parts.place.keep_bootstraps(|id| records.contains_key(&id));
         let pinned = self.slots.lock().keys().copied().collect();
-        self.pins.replace(pinned);
+        self.pins.replace_with(|| pinned);
         Ok(())
     }
 
@@ -329,7 +329,7 @@ impl Layers {
         self.decided.lock().retain(|_, decided| self.entries.lock().contains_key(&decided.key));
         let mut slots = self.slots.lock();
         slots.retain(|layer, slot| Arc::strong_count(slot) > 1 || needs.of_container(*layer, None));
-        self.pins.replace(slots.keys().copied().collect::<BTreeSet<_>>());
+        self.pins.replace_with(|| slots.keys().copied().collect());
     }
 
     /// Whether the next container gets another mount of the same layer, which stands already.

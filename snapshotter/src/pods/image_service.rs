@@ -91,11 +91,16 @@ impl ImageService {
     }
 
     async fn pull(&self, request: Request<Bytes>) -> Result<Response<Body>, Status> {
-        self.note_login(request.body()).await;
+        let login = login_of(request.body());
+        if let Some(login) = &login
+            && let Err(error) = self.parts.peer.put_login(login.clone(), PEER_DEADLINE).await
+        {
+            let (image, error) = (&login.image, &error as &dyn std::error::Error);
+            tracing::warn!(image, error, "failed to pass the image's registry credentials to the peer");
+        }
         let PullImageRequest { image, auth } = message_of(request.body()).unwrap_or_default();
         // A pull must not take an image away from the pods that could use it before.
         let earlier = if auth.is_some() { Some(self.image_ids().await) } else { None };
-        let login = login_of(request.body());
         let (response, mut id) = (self.pass_on(request.map(body_of)).await?, None);
         let response = map_message(response, |body| {
             // The reply's only field is the image's id.
@@ -207,15 +212,6 @@ impl ImageService {
         let unpacked = rows.iter().filter(|row| row.remote.is_none()).filter_map(|row| row.usage.as_ref());
         let used_bytes = peer.store_bytes + unpacked.map(|usage| usage.bytes).sum::<u64>();
         map_message(response, |body| with_usage_of_at_least(body, used_bytes)).await
-    }
-
-    async fn note_login(&self, pull: &Bytes) {
-        let Some(login) = login_of(pull) else { return };
-        let image = login.image.clone();
-        if let Err(error) = self.parts.peer.put_login(login, PEER_DEADLINE).await {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(image, error, "failed to pass the image's registry credentials to the peer");
-        }
     }
 }
 

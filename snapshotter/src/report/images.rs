@@ -28,18 +28,14 @@ pub struct ImageLayerView {
     /// Of its task, `sha256:...`.
     pub digest: String,
     /// `tar`, `estargz`, `zstd:chunked`, `soci`, `nydus` or `erofs`.
-    #[serde(default)]
     pub format: String,
     /// The size of its blob in the registry.
-    #[serde(default)]
     pub blob_bytes: u64,
     /// Its blob is on the way to containerd's content store.
-    #[serde(default)]
     pub awaits_blob: bool,
     pub mounted: bool,
     /// What the kernel asked of it through FUSE since the snapshotter started, in bytes. Neither the page cache nor a
     /// direct mount asks.
-    #[serde(default)]
     pub read_bytes: u64,
 }
 

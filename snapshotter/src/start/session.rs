@@ -62,19 +62,15 @@ pub async fn follow_peer(peer: LocalClient, session: Arc<Session>, layers: Arc<L
         if let LinkState::Up(generation) = now
             && generation != parked_with
         {
-            match park(&peer, &session).await {
-                Ok(()) if parked_with == 0 => parked_with = generation,
-                Ok(()) => {
-                    parked_with = generation;
-                    layers.refresh().await;
-                }
-                Err(error) => {
-                    tracing::warn!(
-                        "failed to store the FUSE descriptor with the peer; mounts may not survive a restart: {error:#}"
-                    );
-                    tokio::time::sleep(PARK_PAUSE).await;
-                    continue;
-                }
+            if let Err(error) = park(&peer, &session).await {
+                tracing::warn!(
+                    "failed to store the FUSE descriptor with the peer; mounts may not survive a restart: {error:#}"
+                );
+                tokio::time::sleep(PARK_PAUSE).await;
+                continue;
+            }
+            if std::mem::replace(&mut parked_with, generation) != 0 {
+                layers.refresh().await;
             }
         }
         if link.changed().await.is_err() {

@@ -42,11 +42,6 @@ impl Runtimes {
         Self { containers, config }
     }
 
-    /// Whether any runtime is configured for a merged disk.
-    pub fn has_disks(&self) -> bool {
-        self.config.has_disks()
-    }
-
     /// The snapshot's container, if it exists and runs in a virtual machine.
     pub async fn vm_container(&self, key: &str) -> Result<Option<VmContainer>, VmError> {
         let Some(namespace) = namespace_of(key) else { return Ok(None) };

@@ -32,7 +32,7 @@ impl Events {
         let is_normal = matches!(notice, Notice::Revision(_) | Notice::Waiting(_));
         let key = (record.target.clone(), topic.clone());
         let event =
-            VolumeEvent { namespace, name, uid, message, reason: Some(reason.to_owned()), is_normal, topic };
+            VolumeEvent { namespace, name, uid, message, reason: reason.to_owned(), is_normal, topic };
         if self.waiting.lock().insert(key, event).is_none() {
             self.added.notify_one();
         }

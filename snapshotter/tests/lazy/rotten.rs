@@ -35,6 +35,7 @@ impl RottenDisk {
         let filesystem = Arc::new(OneFile { content, bytes, bad });
         let threads = NonZeroUsize::new(2).unwrap();
         let session = Session::start(device, filesystem, Start::Fresh, threads).unwrap();
+        mounts::set_read_ahead_kb(&mount_point, mounts::READ_AHEAD_KB).unwrap();
         Self { mount_point, _session: session }
     }
 

@@ -1,20 +1,16 @@
 //! Writes the integers of FUSE replies.
 
 /// Writes fixed-size structures; the callers' arrays have the sizes of the ABI.
-pub(super) struct Encoder<'a> {
-    out: &'a mut [u8],
-    at: usize,
-}
+pub(super) struct Encoder<'a>(&'a mut [u8]);
 
 impl<'a> Encoder<'a> {
     pub fn new(out: &'a mut [u8]) -> Self {
-        Self { out, at: 0 }
+        Self(out)
     }
 
-    pub fn bytes<const N: usize>(mut self, bytes: [u8; N]) -> Self {
-        self.out[self.at..][..N].copy_from_slice(&bytes);
-        self.at += N;
-        self
+    pub fn bytes<const N: usize>(self, bytes: [u8; N]) -> Self {
+        self.0[..N].copy_from_slice(&bytes);
+        Self(&mut self.0[N..])
     }
 
     pub fn u16(self, value: u16) -> Self {

@@ -82,6 +82,7 @@ impl Mounted {
     pub fn new(privileges: Privileges, filesystem: impl Filesystem) -> Self {
         let Unserved { device, target, guard, scratch } = Unserved::new(privileges);
         let session = Session::start(device, Arc::new(filesystem), Start::Fresh, THREADS).unwrap();
+        mounts::set_read_ahead_kb(&target, mounts::READ_AHEAD_KB).unwrap();
         Self { target, _guard: guard, session, scratch }
     }
 

@@ -220,9 +220,8 @@ fn a_raised_background_limit_lets_reads_pass_those_that_wait() {
     let keep = move |_, reply| replies.lock().unwrap().push(reply);
     let mut tree = Tree::with("late", Node::hooked(WAITING << 20, keep));
     tree.add(NodeId::ROOT, "local", Node::file(b"local"));
+    tree.background_reads = d7y_fuse::BackgroundReads { most: u16::MAX, congested_from: u16::MAX };
     let mounted = Mounted::container(tree);
-    let reads = d7y_fuse::BackgroundReads { most: u16::MAX, congested_from: u16::MAX };
-    d7y_fuse::set_background_reads(&mounted.target, reads).unwrap();
 
     for number in 0..WAITING {
         let late = File::open(mounted.path("late")).unwrap();

@@ -196,6 +196,7 @@ fn hand_over_under_load() {
     const HAND_OVERS: usize = 30;
     let Unserved { device, target, scratch: _scratch, guard: _guard } = Unserved::new(Privileges::Container);
     let mut session = Session::start(device, Arc::new(serving_tree()), Start::Fresh, THREADS).unwrap();
+    mounts::set_read_ahead_kb(&target, mounts::READ_AHEAD_KB).unwrap();
     let (stop, stopped) = mpsc::channel::<()>();
     let reader = background(move || {
         let expected = pattern(FILE_BYTES);

@@ -5,13 +5,17 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::mpsc::{Receiver, channel};
 
-use d7y_fuse::{Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply, Timestamp};
+use d7y_fuse::{
+    Attributes, BackgroundReads, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply,
+    Timestamp,
+};
 use d7y_types::ByteRange;
 
 type ReadHook = Box<dyn Fn(ByteRange, ReadReply) + Send + Sync>;
 
 pub struct Tree {
     nodes: HashMap<NodeId, Node>,
+    pub background_reads: BackgroundReads,
 }
 
 pub struct Node {
@@ -64,7 +68,7 @@ impl Node {
 impl Tree {
     pub fn new() -> Self {
         let root = Node::new(FileKind::Directory, 0, Body::Directory(Vec::new()));
-        Self { nodes: HashMap::from([(NodeId::ROOT, root)]) }
+        Self { nodes: HashMap::from([(NodeId::ROOT, root)]), background_reads: BackgroundReads::default() }
     }
 
     /// A tree of one file, `name`.
@@ -126,6 +130,10 @@ impl Filesystem for Tree {
             (name.as_os_str(), *node, self.nodes[node].attributes.kind)
         });
         Ok(())
+    }
+
+    fn background_reads(&self) -> BackgroundReads {
+        self.background_reads
     }
 
     fn read_link(&self, node: NodeId) -> Result<Vec<u8>, Errno> {
