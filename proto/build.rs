@@ -22,7 +22,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".d7y.scheduler.v1.RegistryResponse.body")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
         .boxed(".d7y.scheduler.v1.Assignment.zoning")
-        .extern_path(".d7y.scheduler.v1.Heartbeat", "crate::heartbeat::Heartbeat")
         .compile_fds(descriptors)?;
     tonic_prost_build::configure()
         .codec_path("crate::codec::SmallBuffers")

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use d7y_chassis::metrics::{Flag, Registry};
+use d7y_chassis::metrics::{Registry, Sampled};
 use d7y_chassis::quotas::Party;
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
@@ -156,7 +156,7 @@ impl Identity {
     pub fn register(&self, registry: &mut Registry) {
         let (this, help) =
             (self.clone(), "1 while the daemon accepts unencrypted, unauthenticated connections");
-        registry.register("plaintext", help, Flag(move || this.is_open()));
+        registry.register("plaintext", help, Sampled(move || this.is_open()));
     }
 
     /// What [`crate::Web`] shows where it has no certificate of its own.

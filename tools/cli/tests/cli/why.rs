@@ -35,7 +35,10 @@ async fn an_image_that_waits_for_the_disk_says_so() {
         "container": "default/9/web", "image": "app:1", "manifest": "sha256:00", "unixMs": 1_000, "steps": [],
         "reads": {"missed": 0, "failed": 0, "waitedMs": 0.0, "bySource": [], "slowest": []},
     }]);
-    let layer = serde_json::json!({"digest": format!("sha256:{}", "01".repeat(32)), "mounted": true});
+    let layer = serde_json::json!({
+        "digest": format!("sha256:{}", "01".repeat(32)), "mounted": true, "format": "tar", "blobBytes": 0,
+        "awaitsBlob": false, "readBytes": 0,
+    });
     let images = serde_json::json!([{"reference": "app:1", "manifest": "sha256:00", "containers": [], "layers": [layer]}]);
     let views =
         Views::default().with("/starts", move || starts.clone()).with("/images", move || images.clone());

@@ -76,10 +76,8 @@ impl<'a> Pods<'a> {
                 if self.is_new(&key) {
                     self.recorded.borrow_mut().insert(key, Instant::now());
                     let pod = json!({ "metadata": { "namespace": namespace, "name": name, "uid": uid } });
-                    let (kind, reason) = (if is_normal { "Normal" } else { "Warning" }, reason.as_deref());
-                    self.status
-                        .event_of(reference(&pod), kind, reason.unwrap_or("VolumeFailing"), &message)
-                        .await;
+                    let kind = if is_normal { "Normal" } else { "Warning" };
+                    self.status.event_of(reference(&pod), kind, &reason, &message).await;
                 }
                 Needs::default()
             }
