@@ -1,4 +1,4 @@
-//! Rows of docs/reference/advisories.md that need a daemon as it was built.
+//! Rows of tests/advisories.md that need a daemon as it was built.
 
 use std::fs;
 use std::os::unix::fs::{lchown, symlink};

@@ -1,4 +1,4 @@
-//! Rows of docs/reference/advisories.md in which a member of the cluster attacks another.
+//! Rows of tests/advisories.md in which a member of the cluster attacks another.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use super::sources::{Tree, backticked};
 const SPECIFICATION: &str = "docs/explanation/guarantees.md";
 /// Further pages whose tests are there.
 const PAGES: [&str; 3] =
-    ["docs/reference/advisories.md", "docs/explanation/security.md", "docs/explanation/performance.md"];
+    ["tests/advisories.md", "docs/explanation/security.md", "docs/explanation/performance.md"];
 /// Commands of xtask and of the bench, as their usage names them.
 const USAGE: &str = "tools/xtask/src/main.rs";
 
