@@ -167,10 +167,7 @@ impl Header {
 
 /// One frame, as bytes ready to send.
 pub(crate) fn frame(header: Header, payload: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(HEADER_BYTES + payload.len());
-    out.extend_from_slice(&header.encode());
-    out.extend_from_slice(payload);
-    out.into()
+    [&header.encode()[..], payload].concat().into()
 }
 
 /// Reads one frame with a payload of at most `most_bytes`. Cancelling it loses the place in the stream.

@@ -61,19 +61,21 @@ async fn forward_pieces(
             }
             rates.pay(frame.length as usize).await;
         }
-        if !send(piece, lanes, stall).await? {
-            break;
-        }
+        send(piece, lanes, stall).await?;
     }
     std::future::pending().await
 }
 
-/// False after the outcome, and when the connection is gone.
+/// False after the outcome.
 async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, WireError> {
-    let say = async |kind, number, payload: &[u8]| {
-        lanes.send(Lane::Demand, Header::new(kind, OPENED, number, payload.len()), payload).await
+    let say = async |kind, stream, number, payload: &[u8]| {
+        lanes.send(Lane::Demand, Header::new(kind, stream, number, payload.len()), payload).await
     };
-    Ok(match opening {
+    let is_outcome = matches!(
+        opening,
+        Opening::Index(_) | Opening::Elsewhere(_) | Opening::TicketWanted | Opening::Failed { .. }
+    );
+    match opening {
         Opening::Staged { number, record, frame: region } => {
             let header = Header::new(Kind::Staged, OPENED, number, record.len() + region.length as usize);
             lanes.credit.spend(cost(&header), stall).await?;
@@ -85,47 +87,37 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
         Opening::Seal { pieces, seal } => {
             lanes.send(Lane::Background, Header::new(Kind::Seal, OPENED, pieces, seal.len()), &seal).await
         }
-        Opening::Working => say(Kind::Working, 0, &[]).await,
-        Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
-        Opening::Queued => say(Kind::Working, QUEUED, &[]).await,
-        Opening::Downloaded { kib } => {
-            lanes.send(Lane::Demand, Header::new(Kind::Working, kib, DOWNLOADED, 0), &[]).await
-        }
-        Opening::OtherZone => say(Kind::Working, OTHER_ZONE, &[]).await,
-        Opening::OneConnection => say(Kind::Working, ONE_CONNECTION, &[]).await,
+        Opening::Working => say(Kind::Working, OPENED, 0, &[]).await,
+        Opening::Supplied => say(Kind::Working, OPENED, SUPPLIED, &[]).await,
+        Opening::Queued => say(Kind::Working, OPENED, QUEUED, &[]).await,
+        Opening::Downloaded { kib } => say(Kind::Working, kib, DOWNLOADED, &[]).await,
+        Opening::OtherZone => say(Kind::Working, OPENED, OTHER_ZONE, &[]).await,
+        Opening::OneConnection => say(Kind::Working, OPENED, ONE_CONNECTION, &[]).await,
         Opening::Width(connections) => {
             // Each relay that waited for a backlog of its own would add it to the delay of the line.
             if connections > 0 {
                 lanes.set_keeps_up(false);
             }
-            lanes.send(Lane::Demand, Header::new(Kind::Working, connections, WIDTH, 0), &[]).await
+            say(Kind::Working, connections, WIDTH, &[]).await
         }
         Opening::Following(peers) => {
             let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
-            say(Kind::Following, 0, &peers).await
+            say(Kind::Following, OPENED, 0, &peers).await
         }
         Opening::Index(sealed) => {
             for part in sealed.chunks(PART_BYTES) {
-                if !say(Kind::Index, 0, part).await {
-                    return Ok(false);
-                }
+                say(Kind::Index, OPENED, 0, part).await;
             }
-            say(Kind::IndexEnd, 0, &[]).await;
-            false
+            say(Kind::IndexEnd, OPENED, 0, &[]).await
         }
-        Opening::Elsewhere(address) => {
-            say(Kind::Elsewhere, 0, address.as_bytes()).await;
-            false
-        }
+        Opening::Elsewhere(address) => say(Kind::Elsewhere, OPENED, 0, address.as_bytes()).await,
         Opening::TicketWanted => {
-            let header =
-                Header::new(Kind::Failed, TICKETS, FailureCode::Unauthorized as u32, NO_TICKET.len());
-            lanes.send(Lane::Demand, header, NO_TICKET.as_bytes()).await;
-            false
+            say(Kind::Failed, TICKETS, FailureCode::Unauthorized as u32, NO_TICKET.as_bytes()).await
         }
         Opening::Failed { code, message } => {
-            say(Kind::Failed, code as u32, &message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)]).await;
-            false
+            let message = &message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)];
+            say(Kind::Failed, OPENED, code as u32, message).await
         }
-    })
+    }
+    Ok(!is_outcome)
 }

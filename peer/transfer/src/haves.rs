@@ -21,34 +21,29 @@ pub(crate) async fn send_haves(
     mut haves: HaveReader,
 ) {
     loop {
-        let sent = match haves.next(MAX_HAVE_PIECES).await {
+        match haves.next(MAX_HAVE_PIECES).await {
             Ok(numbers) => send_have(&lanes, stream, numbers).await,
             // The client lags behind: all that is here says it shorter.
             Err(HaveGap::Lagged) => {
                 let Some(holding) = provider.holding(pack) else { return };
                 haves = holding.haves;
-                send_holding(&lanes, stream, &holding.bits).await
+                send_holding(&lanes, stream, &holding.bits).await;
             }
             Err(HaveGap::Closed) => return,
-        };
-        if !sent {
-            return;
         }
     }
 }
 
-pub(crate) async fn send_have(lanes: &Lanes, stream: u32, numbers: Vec<u32>) -> bool {
+pub(crate) async fn send_have(lanes: &Lanes, stream: u32, numbers: Vec<u32>) {
     let payload = encode_runs(numbers);
     lanes.send(Lane::Demand, Header::new(Kind::Have, stream, 0, payload.len()), &payload).await
 }
 
 /// Bits of a huge layer travel in parts; `number` is the part's first byte.
-pub(crate) async fn send_holding(lanes: &Lanes, stream: u32, bits: &[u8]) -> bool {
+pub(crate) async fn send_holding(lanes: &Lanes, stream: u32, bits: &[u8]) {
     for (n, part) in bits.chunks(PART_BYTES).enumerate() {
         let header = Header::new(Kind::Holding, stream, (n * PART_BYTES) as u32, part.len());
-        if !lanes.send(Lane::Demand, header, part).await {
-            return false;
-        }
+        lanes.send(Lane::Demand, header, part).await;
     }
     lanes.send(Lane::Demand, Header::new(Kind::Holding, stream, bits.len() as u32, 0), &[]).await
 }

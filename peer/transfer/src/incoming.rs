@@ -39,6 +39,7 @@ pub(crate) enum Arrival {
     Joined(usize),
 }
 
+#[derive(Default)]
 pub(crate) struct Incoming {
     /// `None` once it is the first of `members`.
     only: Option<Metered>,
@@ -86,15 +87,7 @@ enum Item {
 
 impl Incoming {
     pub fn new(reader: Reader, name: Option<(u32, Channel)>) -> Self {
-        Self {
-            only: Some(Metered::new(reader)),
-            members: Vec::new(),
-            name,
-            joining: None,
-            next_batch: 0,
-            servers_width: 0,
-            ended: None,
-        }
+        Self { only: Some(Metered::new(reader)), name, ..Self::default() }
     }
 
     /// The connection's reader, unless another connection was ever joined to it.

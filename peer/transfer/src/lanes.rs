@@ -10,8 +10,9 @@ use d7y_identity::{Party, Quota, Quotas, Share};
 use d7y_image::MAX_CHUNK_BYTES;
 use d7y_memory::{MemoryBudget, Reserved};
 use d7y_types::Lane;
+use futures_util::future::{Either, Ready, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 use crate::UnderWay;
 use crate::cancelled::Cancelled;
@@ -117,10 +118,7 @@ pub(crate) struct LaneReceivers {
 }
 
 /// A batch that is read from disk and compressed on the blocking pool, unless all its frames are in memory.
-enum BatchRead {
-    Done(Filled),
-    Running(JoinHandle<Filled>),
-}
+type BatchRead = Either<Ready<Result<Filled, JoinError>>, JoinHandle<Filled>>;
 
 pub(crate) fn lanes(of_hosts: &Memory, party: &Party, budget: MemoryBudget) -> (Lanes, LaneReceivers) {
     let [one, two, three, four] = Lane::ALL.map(|_| mpsc::channel(QUEUE_FRAMES));
@@ -153,16 +151,16 @@ impl Lanes {
         self.keeps_up.store(keeps_up, Ordering::Relaxed);
     }
 
-    /// Waits for room. False when the connection is gone.
-    pub async fn send(&self, lane: Lane, header: Header, payload: &[u8]) -> bool {
+    /// Waits for room. The frame is dropped if the writer has ended, which ends the whole connection with its tasks.
+    pub async fn send(&self, lane: Lane, header: Header, payload: &[u8]) {
         let share = (HEADER_BYTES + payload.len()).min(QUEUE_BYTES) as u32;
         let share = self.memory.clone().acquire_many_owned(share).await.expect("never closed");
         self.queue(lane, payload.len(), || Outgoing::Ready { bytes: frame(header, payload), _share: share })
             .await
     }
 
-    /// Queues what lies in a file; it is read when its turn comes. Waits and returns as [`Self::send`].
-    pub async fn send_stored(&self, lane: Lane, stored: Stored) -> bool {
+    /// Queues what lies in a file; it is read when its turn comes. Waits as [`Self::send`].
+    pub async fn send_stored(&self, lane: Lane, stored: Stored) {
         self.queue(lane, stored.prefix.len(), || Outgoing::Stored(stored)).await
     }
 
@@ -175,15 +173,14 @@ impl Lanes {
     }
 
     /// Makes it only when there is room for it and for the `bytes` that it points to.
-    async fn queue(&self, lane: Lane, bytes: usize, outgoing: impl FnOnce() -> Outgoing) -> bool {
+    async fn queue(&self, lane: Lane, bytes: usize, outgoing: impl FnOnce() -> Outgoing) {
         let queue = &self.queues[lane as usize];
-        let Ok(place) = queue.reserve().await else { return false };
+        let Ok(place) = queue.reserve().await else { return };
         let quota = match bytes <= FREE_BYTES && QUEUE_FRAMES - queue.capacity() <= FREE_FRAMES {
             true => None,
             false => Some(self.of_host.wait_for(size_of::<Queued>() + bytes).await),
         };
         place.send((outgoing(), quota));
-        true
     }
 }
 
@@ -221,12 +218,8 @@ impl LaneReceivers {
             }
             self.start(lane, Filled::new(bytes, takes_regions(), quota, &self.budget));
         }
-        if let BatchRead::Running(reading) = &mut self.started[0].1 {
-            self.started[0].1 = BatchRead::Done(reading.await.map_err(std::io::Error::from)?);
-        }
-        let (lane, BatchRead::Done(filled)) = self.started.remove(0) else {
-            unreachable!("it was awaited above")
-        };
+        let filled = (&mut self.started[0].1).await.map_err(std::io::Error::from)?;
+        let lane = self.started.remove(0).0;
         filled.refunds.iter().for_each(|bytes| self.credit.grant(*bytes));
         Ok(Some((Lane::ALL[lane], filled)))
     }
@@ -281,8 +274,8 @@ impl LaneReceivers {
     fn start(&mut self, lane: usize, filled: Filled) {
         let (batch, cancelled) = (std::mem::take(&mut self.chosen[lane]), self.cancelled.clone());
         let reading = match batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_))) {
-            true => BatchRead::Running(tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled))),
-            false => BatchRead::Done(fill(batch, filled, &cancelled)),
+            true => Either::Right(tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled))),
+            false => Either::Left(ready(Ok(fill(batch, filled, &cancelled)))),
         };
         self.started.insert(self.place(lane), (lane, reading));
     }

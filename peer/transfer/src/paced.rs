@@ -29,13 +29,7 @@ struct Waiting {
 
 impl Paced {
     /// As [`Lanes::send_stored`], once the piece is within these rates.
-    pub async fn send(
-        &mut self,
-        lanes: &Lanes,
-        key: (PackId, Lane),
-        stored: Stored,
-        rates: &Throttles,
-    ) -> bool {
+    pub async fn send(&mut self, lanes: &Lanes, key: (PackId, Lane), stored: Stored, rates: &Throttles) {
         let (_, lane) = key;
         if rates.is_empty() && !self.lines.contains_key(&key) {
             return lanes.send_stored(lane, stored).await;
@@ -46,7 +40,7 @@ impl Paced {
             self.senders.spawn(send_in_turn(waiting, lanes.clone(), lane));
             line
         });
-        line.send(Waiting { stored, rates: rates.clone(), _quota }).is_ok()
+        let _ = line.send(Waiting { stored, rates: rates.clone(), _quota });
     }
 }
 
@@ -55,8 +49,6 @@ async fn send_in_turn(mut line: mpsc::UnboundedReceiver<Waiting>, lanes: Lanes, 
         if !lanes.cancelled.has(&stored.header, stored.request) {
             rates.pay(stored.region.length as usize).await;
         }
-        if !lanes.send_stored(lane, stored).await {
-            return;
-        }
+        lanes.send_stored(lane, stored).await;
     }
 }

@@ -194,16 +194,14 @@ impl<P: Provider> Server<P> {
             tasks: JoinSet::new(),
             closing,
             under_way: Some(under_way),
-            first_request: Some(limits.first_request),
-            stall: limits.stall,
         };
         // Whichever half ends first ends the other: dropping the connection aborts its tasks.
         tokio::select! {
-            is_kept = connection.read_requests(reader) => return match is_kept? {
+            ended = connection.read_requests(reader, limits) => {
+                ended?;
                 // Pieces that are still queued would delay the next opening, so the connection is closed then.
-                true => sending.as_mut().now_or_never().transpose(),
-                false => Ok(None),
-            },
+                return sending.as_mut().now_or_never().transpose();
+            }
             result = &mut sending => return result.map(|_| None),
             () = stopping.cancelled() => {}
         }
@@ -303,9 +301,6 @@ struct Connection<P> {
     closing: CancellationToken,
     /// Until the server closes and all that was asked for before is on its way.
     under_way: Option<UnderWay>,
-    /// The time that it has to ask for something; nothing once it has.
-    first_request: Option<Duration>,
-    stall: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -317,14 +312,15 @@ struct Bound {
 }
 
 impl<P: Provider> Connection<P> {
-    /// Returns true if the client has ended an opening with a Hello, and so may send another Open.
-    async fn read_requests(mut self, reader: &mut Reader) -> Result<bool, WireError> {
+    /// Succeeds when the client has ended an opening with a Hello, and so may send another Open.
+    async fn read_requests(mut self, reader: &mut Reader, limits: &ServerLimits) -> Result<(), WireError> {
+        let mut patience = limits.first_request;
         loop {
-            let patience = self.first_request.take().unwrap_or(Duration::MAX);
             let request = tokio::time::timeout(patience, self.next_request(reader)).await;
+            patience = Duration::MAX;
             let (header, payload) =
                 request.map_err(|_| WireError::Protocol("timed out waiting for a request"))??;
-            let gone = match Request::parse(header, &payload)? {
+            match Request::parse(header, &payload)? {
                 Request::Open(_) if !self.binds.is_empty() => {
                     return Err(WireError::Protocol(
                         "an open request on a connection that is used for chunk requests",
@@ -334,26 +330,21 @@ impl<P: Provider> Connection<P> {
                     open.relay =
                         open.relay.and_then(|relay| advertised(&relay, Some(self.asker.party.address)).ok());
                     let feed = self.provider.open(*open, self.asker.clone());
-                    return self.open(feed, reader).await.map(|()| true);
+                    return self.open(feed, reader, limits.stall).await;
                 }
                 Request::Credit { .. } | Request::Supply => {
                     return Err(WireError::Protocol("a flow control frame before any open request"));
                 }
-                Request::Bind { stream, pack, ticket } => !self.bind(stream, pack, ticket).await?,
-                Request::Get { chunks, caller } => !self.get(header, &chunks, caller).await?,
+                Request::Bind { stream, pack, ticket } => self.bind(stream, pack, ticket).await?,
+                Request::Get { chunks, caller } => self.get(header, &chunks, caller).await?,
                 Request::Want { stream, lane, chunks } => {
                     if let Some(pack) = self.admitted(stream)? {
                         self.provider.wanted(pack, lane, chunks);
                     }
-                    false
                 }
                 Request::Cancel { stream, chunks } => {
                     self.lanes.cancelled.note(stream, &chunks, self.requests, &mut self.cancellations_quota);
-                    false
                 }
-            };
-            if gone {
-                return Ok(false);
             }
         }
     }
@@ -374,11 +365,11 @@ impl<P: Provider> Connection<P> {
     }
 
     /// Serves an opening until the client sends a Hello. Any other end is an error.
-    async fn open(mut self, mut feed: Feed, reader: &mut Reader) -> Result<(), WireError> {
+    async fn open(mut self, mut feed: Feed, reader: &mut Reader, stall: Duration) -> Result<(), WireError> {
         let (under_way, supply) = (self.under_way.take(), Pending::default());
         let requests = feed.supply.take().expect("a feed is served once");
         let forwarding = async {
-            forward(feed, &self.lanes, self.stall).await?;
+            forward(feed, &self.lanes, stall).await?;
             if let Some(under_way) = under_way {
                 self.lanes.mark(&under_way).await;
             }
@@ -405,7 +396,7 @@ impl<P: Provider> Connection<P> {
         }
     }
 
-    async fn bind(&mut self, stream: u32, pack: PackId, ticket: Option<Ticket>) -> Result<bool, WireError> {
+    async fn bind(&mut self, stream: u32, pack: PackId, ticket: Option<Ticket>) -> Result<(), WireError> {
         match self.binds.get(&stream) {
             None if self.binds.len() >= MAX_BINDS || !self.binds_quota.allows(self.binds.len() + 1) => {
                 return Err(WireError::Protocol("too many layers on one connection"));
@@ -420,14 +411,14 @@ impl<P: Provider> Connection<P> {
         let holding = is_admitted.then(|| self.provider.holding(pack)).flatten();
         self.binds.insert(stream, Bound { pack, known: holding.is_some(), ticket, is_admitted });
         let bits = holding.as_ref().map_or(&[][..], |holding| &holding.bits);
-        let sent = send_holding(&self.lanes, stream, bits).await;
+        send_holding(&self.lanes, stream, bits).await;
         if let Some(holding) = holding {
             let haves = send_haves(self.provider.clone(), self.lanes.clone(), stream, pack, holding.haves);
             let announcer = self.tasks.spawn(haves);
             self.announcers.insert(pack, announcer).inspect(AbortHandle::abort);
             while self.tasks.try_join_next().is_some() {}
         }
-        Ok(sent)
+        Ok(())
     }
 
     /// The pack of a stream, if the client may have it. The ticket for one that was unknown is looked at again.
@@ -439,24 +430,21 @@ impl<P: Provider> Connection<P> {
         Ok(bound.is_admitted.then_some(bound.pack))
     }
 
-    /// Answers as for a layer that is not here.
-    async fn refuse(&self, stream: u32, chunks: &[u32]) -> bool {
-        for &number in chunks {
-            if !self.lanes.send(Lane::Demand, Header::new(Kind::Missing, stream, number, 0), &[]).await {
-                return false;
-            }
-        }
-        true
-    }
-
     async fn get(
         &mut self,
         request: Header,
         chunks: &[u32],
         caller: Option<Caller>,
-    ) -> Result<bool, WireError> {
+    ) -> Result<(), WireError> {
         let Header { stream, lane, coding, .. } = request;
-        let Some(pack) = self.admitted(stream)? else { return Ok(self.refuse(stream, chunks).await) };
+        let missing = |number| Header::new(Kind::Missing, stream, number, 0);
+        let Some(pack) = self.admitted(stream)? else {
+            // Answers as for a layer that is not here.
+            for &number in chunks {
+                self.lanes.send(Lane::Demand, missing(number), &[]).await;
+            }
+            return Ok(());
+        };
         self.requests += 1;
         let rates = self.provider.upload_rates(pack);
         // The pieces of a file travel on the joined connections, and leave this one to containers.
@@ -465,34 +453,25 @@ impl<P: Provider> Connection<P> {
         let serving =
             caller.map(|caller| Arc::new(Serving::new(caller, &self.asker.peer_id, pack, chunks.len())));
         for &number in chunks {
-            let sent = match self.provider.frame(pack, number) {
+            match self.provider.frame(pack, number) {
                 Some(region) => {
                     let header = Header::new(Kind::Frame, stream, number, region.length as usize);
                     let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
                     let (request, serving) = (self.requests, serving.clone());
                     let stored = Stored { header, prefix: Bytes::new(), region, request, serving };
-                    self.paced.send(&self.lanes, (pack, lane), stored, &rates).await
+                    self.paced.send(&self.lanes, (pack, lane), stored, &rates).await;
                 }
                 None => {
-                    let sent = self.missing(stream, pack, number).await;
+                    // In the lane of the haves: what arrived in between must not be heard of before.
+                    self.lanes.send(Lane::Demand, missing(number), &[]).await;
+                    if self.provider.frame(pack, number).is_some() {
+                        send_have(&self.lanes, stream, vec![number]).await;
+                    }
                     let served = serving.as_ref().and_then(|serving| serving.answered(None));
                     served.iter().for_each(|served| self.provider.served(served));
-                    sent
                 }
-            };
-            if !sent {
-                return Ok(false);
             }
         }
-        Ok(true)
-    }
-
-    /// In the lane of the haves: what arrived in between must not be heard of before.
-    async fn missing(&self, stream: u32, pack: PackId, number: u32) -> bool {
-        let missing = Header::new(Kind::Missing, stream, number, 0);
-        if !self.lanes.send(Lane::Demand, missing, &[]).await {
-            return false;
-        }
-        self.provider.frame(pack, number).is_none() || send_have(&self.lanes, stream, vec![number]).await
+        Ok(())
     }
 }
