@@ -3,14 +3,7 @@
 use std::collections::BTreeMap;
 
 use d7y_peer_engine::cache::completion::{Completer, Incomplete};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-#[derive(Default)]
-pub struct Overview {
-    schedulers: Mutex<SchedulersView>,
-    assigned_zone: Mutex<Option<String>>,
-}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchedulersView {
@@ -27,30 +20,17 @@ pub struct GossipView {
     pub isolated: bool,
 }
 
-impl Overview {
-    pub fn schedulers(&self) -> SchedulersView {
-        *self.schedulers.lock()
-    }
-
-    /// The zone in the latest assignment. A scheduler names it only if the cluster has several zones.
-    pub fn assigned_zone(&self) -> Option<String> {
-        self.assigned_zone.lock().clone()
-    }
-
-    pub fn set_assigned_zone(&self, zone: Option<String>) {
-        *self.assigned_zone.lock() = zone;
-    }
-
+impl SchedulersView {
     /// Takes each link's entry in the list of schedulers, and whether the link has a session.
     ///
     /// A name often has addresses on which no scheduler listens, so an entry counts once for each session, and at least once.
-    pub fn count_schedulers<'a>(&self, links: impl Iterator<Item = (&'a str, bool)>) {
+    pub(crate) fn of<'a>(links: impl Iterator<Item = (&'a str, bool)>) -> Self {
         let mut sessions: BTreeMap<&str, usize> = BTreeMap::new();
         for (entry, is_connected) in links {
             *sessions.entry(entry).or_default() += usize::from(is_connected);
         }
         let listed = sessions.values().map(|count| (*count).max(1)).sum();
-        *self.schedulers.lock() = SchedulersView { connected: sessions.values().sum(), listed };
+        Self { connected: sessions.values().sum(), listed }
     }
 }
 

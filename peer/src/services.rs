@@ -3,37 +3,29 @@
 //! The store is not among them. Endpoints reach stored content only through the engine, and the start gives the store itself to the
 //! maintenance tasks that need it.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::metrics::Health;
-use d7y_chassis::tasks::Tasks;
-use d7y_identity::Identity;
-use d7y_origin::Origin;
-use d7y_peer_engine::cluster::Cluster;
-use d7y_peer_engine::metrics::Metrics;
-use d7y_peer_engine::rates::Rates;
-use d7y_peer_engine::trust::Trust;
 use d7y_peer_engine::{Engine, EngineParts};
+use parking_lot::Mutex;
 
 use crate::config::{Config, Role};
-use crate::overview::Overview;
+use crate::overview::SchedulersView;
 
+/// Dereferences to the parts that it shares with the engine.
 pub struct Services {
     /// As it was at the start. `Reloadable` passes on the keys that can change.
     pub config: Config,
-    pub identity: Identity,
     pub engine: Engine,
-    pub origin: Arc<Origin>,
-    pub trust: Arc<Trust>,
-    pub cluster: Arc<Cluster>,
-    pub overview: Overview,
     pub health: Health,
-    pub metrics: Arc<Metrics>,
-    pub rates: Arc<Rates>,
-    pub tasks: Tasks,
+    pub schedulers: Mutex<SchedulersView>,
+    /// The zone in the latest assignment. A scheduler names it only if the cluster has several zones.
+    pub assigned_zone: Mutex<Option<String>>,
     /// How long a read waits for the swarm before it goes to the origin.
     pub origin_fallback_after: Duration,
+    parts: EngineParts,
 }
 
 /// The forms in which a peer stores the layers of a preheated image.
@@ -48,21 +40,9 @@ pub enum Forms {
 
 impl Services {
     pub fn new(engine: Engine, parts: EngineParts, config: &Config) -> Arc<Self> {
-        let EngineParts { identity, origin, trust, cluster, metrics, rates, tasks, .. } = parts;
-        Arc::new(Self {
-            config: config.clone(),
-            identity,
-            engine,
-            origin,
-            trust,
-            cluster,
-            overview: Overview::default(),
-            health: Health::new(),
-            metrics,
-            rates,
-            tasks,
-            origin_fallback_after: config.fetch.origin_fallback_after.get(),
-        })
+        let (health, schedulers, assigned_zone) = Default::default();
+        let (origin_fallback_after, config) = (config.fetch.origin_fallback_after.get(), config.clone());
+        Arc::new(Self { config, engine, health, schedulers, assigned_zone, origin_fallback_after, parts })
     }
 
     /// True when this host's runtime gets the registry's blobs from this peer, so that the seeds should keep them.
@@ -82,5 +62,13 @@ impl Services {
             Role::Node if has_mirror => Forms::Blobs,
             Role::Seed | Role::Node => Forms::Layers,
         }
+    }
+}
+
+impl Deref for Services {
+    type Target = EngineParts;
+
+    fn deref(&self) -> &EngineParts {
+        &self.parts
     }
 }

@@ -175,7 +175,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
 }
 
 fn start_maintenance(services: &Arc<Services>, store: &Arc<Store>, reloadable: &Reloadable) {
-    let Services { engine, tasks, .. } = &**services;
+    let (engine, tasks) = (&services.engine, &services.tasks);
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
     tasks.supervise("inventory", engine.cache.clone().keep_inventory(engine.documents.clone()));
     tasks.supervise("completion", engine.completer.clone().run());
@@ -271,11 +271,12 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
 }
 
 fn serve_peers(listener: TcpListener, services: &Services) {
-    let Services { config, identity, engine, tasks, .. } = services;
+    let (config, engine, tasks) = (&services.config, &services.engine, &services.tasks);
     let (stop, kernel_tls) = (tasks.shutdown().server_stop(), config.transfer.kernel_tls);
     let (upload, memory) = (services.rates.upload.clone(), services.origin.memory().clone());
     let limits = ServerLimits { upload, memory, kernel_tls, ..ServerLimits::default() };
-    let serving = d7y_transfer::serve(listener, identity.clone(), engine.uploads.clone(), limits, stop);
+    let (identity, uploads) = (services.identity.clone(), engine.uploads.clone());
+    let serving = d7y_transfer::serve(listener, identity, uploads, limits, stop);
     tasks.run("transfer server", OnEnd::Fatal, serving);
 }
 
@@ -361,7 +362,7 @@ fn engine_config(config: &Config) -> EngineConfig {
 
 /// Raises one clear alarm while chunks cannot be kept, and takes it back; keeps the metrics of store and origins true.
 async fn watch(services: Arc<Services>, store: Arc<Store>) {
-    let Services { origin, metrics, health, .. } = &*services;
+    let (origin, metrics, health) = (&services.origin, &services.metrics, &services.health);
     let mut refused_before = 0;
     let mut alarm: Option<Instant> = None;
     let mut lost = false;

@@ -32,13 +32,8 @@ async fn look(services: &Services, mut shedder: Shedder) -> std::convert::Infall
 }
 
 fn begin_from(services: &Services, least: Priority) {
-    if !services
-        .engine
-        .files
-        .priorities()
-        .least
-        .send_if_modified(|now| std::mem::replace(now, least) != least)
-    {
+    let current = &services.engine.files.priorities().least;
+    if !current.send_if_modified(|now| std::mem::replace(now, least) != least) {
         return;
     }
     services.metrics.shed_priorities.set(least as i64);

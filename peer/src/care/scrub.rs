@@ -49,11 +49,9 @@ impl Scrubber {
             let began = Instant::now();
             // Weak: a pass takes hours, and an evicted layer must not keep its space.
             let layers: Vec<_> = self.store.layers().iter().map(Arc::downgrade).collect();
-            for layer in layers.iter().filter_map(Weak::upgrade) {
+            for layer in layers {
                 // Since the pass began another may have taken its place, under the same name.
-                if !self.store.holds(&layer) {
-                    continue;
-                }
+                let Some(layer) = layer.upgrade().filter(|layer| self.store.holds(layer)) else { continue };
                 if let Err(error) = self.scrub(&layer).await
                     && self.store.holds(&layer)
                 {

@@ -52,7 +52,7 @@ impl Control {
         services: &Arc<Services>,
         gossip: Option<(Gossip, GossipMetrics)>,
     ) -> mpsc::Receiver<Order> {
-        let Services { config, identity, tasks, .. } = &**services;
+        let (config, identity, tasks) = (&services.config, &services.identity, &services.tasks);
         let discovered = self.known();
         let (ask_manager, (send_orders, orders)) = (Arc::new(Notify::new()), mpsc::channel(ORDER_QUEUE));
         // A client may ask before the first session is up. Its opening must wait for that and not read the origin.

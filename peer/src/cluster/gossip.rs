@@ -14,11 +14,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use d7y_chassis::listen::{self, BindError};
-use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_chassis::tasks::{OnEnd, Tasks, until};
 use d7y_gossip::{Keyring, MAX_DATAGRAM_BYTES, Membership};
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
-use futures_util::FutureExt;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -102,8 +101,7 @@ impl Gossip {
         tracing::info!(%address, ?join, "starting gossip to discover other peers");
         let closing = tasks.shutdown().closing();
         let (resolved, contacts) = watch::channel(Vec::new());
-        let resolving = closing.clone().run_until_cancelled_owned(contacts::follow(join, resolved));
-        tasks.spawn("gossip contacts", OnEnd::Fatal, resolving.map(|_| io::Result::Ok(())));
+        tasks.run("gossip contacts", OnEnd::Fatal, until(closing.clone(), contacts::follow(join, resolved)));
         let scheduling =
             scheduling::run(sessions, address, identity.clone(), known.subscribe(), closing.clone());
         tasks.spawn("embedded scheduler", OnEnd::Fatal, tasks.shutdown().under_way(scheduling));

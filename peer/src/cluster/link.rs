@@ -256,7 +256,7 @@ impl OpenSession<'_> {
                     digest_from_wire(&assignment.task).ok().filter(|task| cluster.is_owner(self.id, task))
                 {
                     let zone = assignment.zoning.as_ref().map(|zoning| zoning.zone.clone());
-                    context.services.overview.set_assigned_zone(zone);
+                    *context.services.assigned_zone.lock() = zone;
                     let plan = plan_of(assignment, context.services.identity.name());
                     context.tell(Event::Task(task, TaskEvent::Assigned(plan))).await;
                 }

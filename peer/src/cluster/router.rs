@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::context::{Context, Order};
 use super::roster::{LinkState, Phase};
+use crate::overview::SchedulersView;
 
 /// After the first welcome, the longest wait for the schedulers that are still being dialled. A peer that used the first one alone
 /// would ask it about other schedulers' tasks. An opening waits twice as long for its plan.
@@ -56,7 +57,7 @@ impl<'a> Router<'a> {
 
     async fn apply(&mut self, links: &[LinkState]) {
         let entries = links.iter().map(|link| (link.entry.as_str(), link.candidate().is_some()));
-        self.context.services.overview.count_schedulers(entries);
+        *self.context.services.schedulers.lock() = SchedulersView::of(entries);
         let state = self.next_state(links);
         if state == SessionState::Heard {
             // The core drops its plans when a session begins, so it must hear of that before any assignment.

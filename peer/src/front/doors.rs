@@ -74,7 +74,7 @@ impl Listeners {
 
     /// The work of each, which never ends.
     pub fn open(self, services: &Arc<Services>) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
-        let Services { config, tasks, .. } = &**services;
+        let (config, tasks) = (&services.config, &services.tasks);
         let forwarder =
             config.proxy.listen.or(config.hub.listen).map(|_| services.origin.guarded_forwarder());
         let gateway = forwarder

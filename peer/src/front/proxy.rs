@@ -58,7 +58,7 @@ impl Proxy {
             gate: Gate::new(&config.proxy, Instant::now()),
             rules: Rules::new(&config.proxy)?,
             sharing: Sharing::new(gateway.forwarder.clone()),
-            authority: authority.transpose().map_err(Obstacle::configured)?,
+            authority: authority.transpose()?,
             gateway,
             distrusted: Once::new(),
         })
@@ -69,7 +69,7 @@ impl Proxy {
         if config.proxy.listen.is_none() || config.proxy.decrypt.is_empty() || Authority::is_new(config) {
             return Ok(());
         }
-        Authority::open(config).map(drop).map_err(Obstacle::configured)
+        Authority::open(config).map(drop)
     }
 
     pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> WebAnswer {

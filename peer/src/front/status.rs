@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use d7y_chassis::metrics::Views;
 use d7y_peer_engine::Engine;
-use d7y_proto::local::DiskStatus;
+pub use d7y_proto::local::DiskStatus as DiskView;
+use d7y_store::Layer;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -60,42 +61,9 @@ pub struct StoreView {
     pub disk: DiskView,
 }
 
-/// The speed of the store's disk, and its effect since the peer started. [`DiskStatus`] describes the fields.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DiskView {
-    pub write_bytes_per_second: u64,
-    pub buffered_bytes: u64,
-    pub buffer_limit_bytes: u64,
-    pub behind_ms: u64,
-    pub discarded_bytes: u64,
-    pub upload_wait_ms: u64,
-}
-
-impl DiskView {
-    /// True while the disk is a second behind, or has filled half of a smaller buffer.
-    pub fn is_behind(&self) -> bool {
-        let rate = self.write_bytes_per_second;
-        rate > 0 && self.buffered_bytes > rate.min(self.buffer_limit_bytes / 2)
-    }
-}
-
-impl From<DiskStatus> for DiskView {
-    fn from(disk: DiskStatus) -> Self {
-        Self {
-            write_bytes_per_second: disk.write_bytes_per_second,
-            buffered_bytes: disk.buffered_bytes,
-            buffer_limit_bytes: disk.buffer_limit_bytes,
-            behind_ms: disk.behind_ms,
-            discarded_bytes: disk.discarded_bytes,
-            upload_wait_ms: disk.upload_wait_ms,
-        }
-    }
-}
-
-pub(super) fn disk_status(engine: &Engine) -> DiskStatus {
+pub(super) fn disk_status(engine: &Engine) -> DiskView {
     let disk = engine.cache.disk_state();
-    DiskStatus {
+    DiskView {
         write_bytes_per_second: disk.write_bytes_per_second.unwrap_or(0),
         buffered_bytes: disk.buffered_bytes,
         buffer_limit_bytes: disk.limit_bytes,
@@ -142,33 +110,14 @@ pub(crate) fn views(services: Arc<Services>, gossip: Option<watch::Receiver<Goss
 
 fn status(services: &Services, gossip: Option<GossipView>) -> StatusView {
     let (config, tally) = (&services.config, &services.metrics.tally);
-    let usage = services.engine.cache.usage();
-    let mut layers: Vec<_> = services
-        .engine
-        .cache
-        .layers()
-        .into_iter()
-        .map(|layer| {
-            let received = tally.of(layer.digest());
-            LayerView {
-                digest: layer.digest().to_string(),
-                chunks: layer.chunk_count(),
-                chunks_present: layer.readable().count(),
-                chunks_unverified: layer.unverified_chunks(),
-                device_bytes: layer.device_bytes(),
-                origin_bytes: received.map_or(0, |received| received.origin_bytes),
-                seed_bytes: received.map_or(0, |received| received.seed_bytes),
-                node_bytes: received.map_or(0, |received| received.node_bytes),
-                reused_bytes: layer.reused_bytes(),
-                quiet_ms: received.map(|received| received.quiet().as_millis() as u64),
-                incomplete: services.engine.downloader.why_incomplete(&layer),
-            }
-        })
-        .collect();
+    let (engine, zone) = (&services.engine, &config.topology.zone);
+    let usage = engine.cache.usage();
+    let mut layers: Vec<_> = engine.cache.layers().iter().map(|layer| layer_view(services, layer)).collect();
     layers.sort_by(|a, b| a.digest.cmp(&b.digest));
     let role = |seed| if seed { Role::Seed } else { Role::Node };
-    let (parents, unshared) =
-        (tally.parents().into_iter(), services.engine.opener.unshared().list().into_iter());
+    let (parents, unshared) = (tally.parents().into_iter(), engine.opener.unshared().list().into_iter());
+    let doubted = services.trust.doubted_seeds().into_iter();
+    let schedulers = *services.schedulers.lock();
     StatusView {
         peer_id: services.identity.name().to_string(),
         role: config.role,
@@ -179,24 +128,36 @@ fn status(services: &Services, gossip: Option<GossipView>) -> StatusView {
             kept_bytes: usage.kept_bytes,
             limit_bytes: usage.limit_bytes,
             evicted_layers: usage.evicted_layers,
-            disk: disk_status(&services.engine).into(),
+            disk: disk_status(engine),
         },
         parents: parents
             .map(|parent| ParentView { address: parent.address.to_string(), role: role(parent.seed) })
             .collect(),
         layers,
-        untrusted_seeds: services
-            .trust
-            .doubted_seeds()
-            .into_iter()
+        untrusted_seeds: doubted
             .map(|(public_key, address)| UntrustedSeedView { address, public_key })
             .collect(),
-        schedulers: services.overview.schedulers(),
+        schedulers,
         gossip,
-        zone: Some(config.topology.zone.clone())
-            .filter(|zone| !zone.is_empty())
-            .or_else(|| services.overview.assigned_zone()),
-        layers_at_risk: RiskView::all(&services.engine.completer),
+        zone: if zone.is_empty() { services.assigned_zone.lock().clone() } else { Some(zone.clone()) },
+        layers_at_risk: RiskView::all(&engine.completer),
         unshared: unshared.map(|(repository, cause)| UnsharedView { repository, cause }).collect(),
+    }
+}
+
+fn layer_view(services: &Services, layer: &Layer) -> LayerView {
+    let received = services.metrics.tally.of(layer.digest());
+    LayerView {
+        digest: layer.digest().to_string(),
+        chunks: layer.chunk_count(),
+        chunks_present: layer.readable().count(),
+        chunks_unverified: layer.unverified_chunks(),
+        device_bytes: layer.device_bytes(),
+        origin_bytes: received.map_or(0, |received| received.origin_bytes),
+        seed_bytes: received.map_or(0, |received| received.seed_bytes),
+        node_bytes: received.map_or(0, |received| received.node_bytes),
+        reused_bytes: layer.reused_bytes(),
+        quiet_ms: received.map(|received| received.quiet().as_millis() as u64),
+        incomplete: services.engine.downloader.why_incomplete(layer),
     }
 }

@@ -198,7 +198,7 @@ impl Preheater {
             (DocumentsRequest { handle: order.documents_handle.clone() }, order.granted);
         let (job, services) = (order.job.clone(), self.services.clone());
         let keep = async move {
-            let Services { config, identity, engine, .. } = &*services;
+            let (config, identity, engine) = (&services.config, &services.identity, &services.engine);
             let channel = d7y_manager_client::connect(&config.manager.address, identity).await;
             let channel = channel.map_err(anyhow::Error::msg)?;
             let image = DocumentsClient::new(channel).get(request).await?.into_inner();

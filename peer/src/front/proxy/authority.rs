@@ -1,11 +1,12 @@
 //! The certificate authority for hosts whose HTTPS is decrypted.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use d7y_chassis::durable::{self, Readers};
+use d7y_chassis::obstacle::Obstacle;
 use d7y_peer_engine::bounded::Lru;
 use parking_lot::Mutex;
 use rcgen::{
@@ -33,22 +34,19 @@ pub struct Authority {
     hosts: Mutex<Lru<String, (SystemTime, TlsAcceptor), MAX_HOSTS>>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the proxy's certificate authority {path} cannot be used: {problem:#}; see proxy.caFile and proxy.caKeyFile"
-)]
-pub struct AuthorityError {
-    path: PathBuf,
-    problem: anyhow::Error,
-}
-
 impl Authority {
     /// The one that is configured, or this peer's own, which is made the first time.
-    pub fn open(config: &Config) -> Result<Self, AuthorityError> {
+    pub fn open(config: &Config) -> Result<Self, Obstacle> {
         let path = config.proxy_ca_file();
         let key = config.proxy.ca_key_file.clone().unwrap_or_else(|| path.with_extension("key"));
         let made = if Self::is_new(config) { make(&path, &key) } else { Ok(()) };
-        made.and_then(|()| Self::read(&path, &key)).map_err(|problem| AuthorityError { path, problem })
+        made.and_then(|()| Self::read(&path, &key)).map_err(|problem| {
+            let text = format!(
+                "the proxy's certificate authority {} cannot be used: {problem:#}; see proxy.caFile and proxy.caKeyFile",
+                path.display()
+            );
+            Obstacle::Configured(text.into())
+        })
     }
 
     /// Returns true if [`Self::open`] would create the authority.
