@@ -129,19 +129,6 @@ impl Group {
         fs::write(self.dir.join("pids.max"), now).context("cannot write pids.max")
     }
 
-    /// Lets it have no more memory than it has now, the page cache included.
-    ///
-    /// # Errors
-    /// The group is not one of memory, or has grown meanwhile.
-    pub fn allow_no_more_memory(&self) -> Result<()> {
-        let (usage, limit) = match self.version {
-            Version::One => ("memory.usage_in_bytes", "memory.limit_in_bytes"),
-            Version::Two => ("memory.current", "memory.max"),
-        };
-        let now = fs::read_to_string(self.dir.join(usage)).with_context(|| format!("no {usage}"))?;
-        fs::write(self.dir.join(limit), now).with_context(|| format!("cannot write {limit}"))
-    }
-
     /// How often a thread was refused.
     ///
     /// # Errors

@@ -104,15 +104,6 @@ impl Host {
         ip(&format!("link set {} {}", self.port, if plug == Plug::In { "up" } else { "down" }))
     }
 
-    /// Drops all that the machine sends to an address; what comes from there still arrives.
-    ///
-    /// # Errors
-    /// ip refused.
-    pub fn lose_all_to(&self, address: Ipv4Addr) -> Result<()> {
-        // To a link address that bridges never forward (IEEE 802.1D, MAC control). Of a blackhole route the sender would be told.
-        ip(&format!("-n {} neigh replace {address} lladdr 01:80:c2:00:00:01 dev {INSIDE}", self.namespace))
-    }
-
     /// What has come over its link since the machine was made.
     ///
     /// # Errors

@@ -42,22 +42,6 @@ impl Had {
         byte.is_some_and(|byte| byte >> (chunk % 8) & 1 == 1)
     }
 
-    /// Uncompressed bytes of the chunks that were there; `peer` is the node's.
-    ///
-    /// # Errors
-    /// Its store does not hold what it should.
-    pub fn bytes(&self, peer: &Peer) -> Result<u64> {
-        let of_layer = |hex: &String| {
-            let index = LayerIndex::decode(&fs::read(layer(peer.store(), hex).join("index"))?)?;
-            let here = index.chunks.iter().enumerate().filter(|(number, _)| self.has(hex, *number));
-            Ok(here
-                .filter(|(_, chunk)| chunk.codec != Codec::Zero)
-                .map(|(_, chunk)| chunk.bytes())
-                .sum::<u64>())
-        };
-        self.0.keys().map(of_layer).sum()
-    }
-
     /// What the image's start reads as `recorder` has recorded it; nothing where it has not.
     ///
     /// # Errors

@@ -4,7 +4,6 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -13,13 +12,9 @@ use super::config::{self, Found, PeerRole};
 use super::host::{Host, Link};
 use super::lab::Lab;
 use super::manager::{Manager, Member};
-use super::metrics::Samples;
 use super::registry::Registry;
 use super::service::Service;
 use super::zones::Zones;
-
-/// The time that gossip may take to tell every peer of every other.
-const FORMED: Duration = Duration::from_secs(60);
 
 /// The mode of a cluster, and its network.
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
@@ -46,13 +41,6 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// The same cluster in one zone, with one scheduler and a seed.
-    #[must_use]
-    pub fn baseline(&self) -> Self {
-        let (no_manager, congestion) = (!self.has_manager(), self.congestion.clone());
-        Self { zones: 1, no_labels: self.no_labels, schedulers: 1, gossip: false, no_manager, congestion }
-    }
-
     fn has_manager(&self) -> bool {
         !self.gossip && !self.no_manager
     }
@@ -82,8 +70,6 @@ pub struct Layout<'a> {
     pub seed_arguments: &'a [String],
     /// More of each scheduler's command line.
     pub scheduler_arguments: &'a [String],
-    /// Prepares a host for [`Swarm::add_scheduler`]. Without a manager, peers list its address from the start.
-    pub has_spare_scheduler: bool,
 }
 
 /// The daemons that all nodes share.
@@ -92,12 +78,10 @@ pub struct Swarm {
     pub manager: Option<Manager>,
     pub schedulers: Vec<Service>,
     pub seed: Option<Peer>,
-    pub zones: Zones,
+    zones: Zones,
     shape: Shape,
     link: Link,
     shared: config::Shared,
-    scheduler_arguments: Vec<String>,
-    spare: Option<Host>,
     /// The number of nodes that have ever joined.
     joined: usize,
 }
@@ -123,23 +107,12 @@ impl Swarm {
             schedulers: Vec::new(),
             seed: None,
             shape,
-            scheduler_arguments: layout.scheduler_arguments.to_vec(),
-            spare: None,
             joined: 0,
         };
         if !layout.shape.gossip {
             swarm.start_schedulers_and_seed(lab, layout)?;
         }
         Ok(swarm)
-    }
-
-    /// Adds a node's peer, without a containerd.
-    ///
-    /// # Errors
-    /// It does not come up.
-    pub fn peer(&mut self, lab: &Lab, name: &str) -> Result<Peer> {
-        let (host, label) = self.join(lab, name)?;
-        Peer::start(lab, host, &self.shared, PeerRole::Node, &label)
     }
 
     /// Adds a node whose containerd uses d7y.
@@ -152,19 +125,6 @@ impl Swarm {
         D7yNode::start(lab, host, &self.shared, &extra)
     }
 
-    /// Waits until each node has a scheduler and, with gossip, knows all nodes.
-    ///
-    /// # Errors
-    /// One of them does not.
-    pub fn wait_formed(&self, nodes: &[Peer]) -> Result<()> {
-        for Peer { service, .. } in nodes.iter().filter(|_| self.shape.gossip) {
-            let knows_all =
-                |samples: Samples| samples.sum("d7y_peer_gossip_members", &[]) >= nodes.len() as f64;
-            service.daemon.wait_ready(FORMED, || Samples::of(service.address()).is_ok_and(knows_all))?;
-        }
-        nodes.iter().try_for_each(Peer::wait_connected)
-    }
-
     /// Removes the host of a node whose daemons have ended.
     ///
     /// # Errors
@@ -174,20 +134,10 @@ impl Swarm {
         host.remove()
     }
 
-    /// Starts the spare scheduler.
-    ///
-    /// # Errors
-    /// There is none, or it does not come up.
-    pub fn add_scheduler(&mut self, lab: &Lab) -> Result<()> {
-        let host = self.spare.take().context("the cluster has no spare scheduler")?;
-        self.schedulers.push(start_scheduler(lab, host, self.manager.as_ref(), &self.scheduler_arguments)?);
-        Ok(())
-    }
-
     fn start_schedulers_and_seed(&mut self, lab: &Lab, layout: &Layout<'_>) -> Result<()> {
-        let count = self.shape.schedulers + u8::from(layout.has_spare_scheduler);
-        let hosts = (1..=count).map(|number| lab.host(&format!("scheduler{number}"), Link(None)));
-        let mut hosts = hosts.collect::<Result<Vec<_>>>()?;
+        let hosts =
+            (1..=self.shape.schedulers).map(|number| lab.host(&format!("scheduler{number}"), Link(None)));
+        let hosts = hosts.collect::<Result<Vec<_>>>()?;
         let (seed, label) = self.host(lab, SEED, 0)?;
         self.shared.found = match &self.manager {
             Some(manager) => Found::Through { manager: manager.grpc() },
@@ -196,9 +146,8 @@ impl Swarm {
                 seed: at(&seed, config::TRANSFER_PORT),
             },
         };
-        self.spare = hosts.pop_if(|_| layout.has_spare_scheduler);
         for host in hosts {
-            let scheduler = start_scheduler(lab, host, self.manager.as_ref(), &self.scheduler_arguments)?;
+            let scheduler = start_scheduler(lab, host, self.manager.as_ref(), layout.scheduler_arguments)?;
             self.schedulers.push(scheduler);
         }
         let count = self.schedulers.len();

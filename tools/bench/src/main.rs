@@ -5,8 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cloud, compare, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout,
-    running, scheduler, sick, spread,
+    cloud, compare, disks, fast, idle, indexing, manager, models, report, rollout, running, scheduler,
 };
 use d7y_bench::demo;
 use d7y_rig::interrupt;
@@ -24,15 +23,12 @@ enum Command {
     Compare(compare::Options),
     Disks(disks::Options),
     Fast(fast::Options),
-    Flood(flood::Options),
     Histories(histories::Options),
     Idle(idle::Options),
-    Image(image::Options),
     Indexing(indexing::Options),
     Inside(inside::Options),
     Manager(manager::Options),
     Matrix(matrix::Options),
-    Miss(miss::Options),
     Models(models::Options),
     Origins(origins::Options),
     Preheats(preheats::Options),
@@ -40,9 +36,7 @@ enum Command {
     Rollout(rollout::Options),
     Running(running::Options),
     Scheduler(scheduler::Options),
-    Sick(sick::Options),
     Soak(chaos::soak::Options),
-    Spread(spread::Options),
     UpgradeTest(upgrade::Options),
     Workloads(workloads::Options),
 }
@@ -66,25 +60,20 @@ fn main() -> ExitCode {
         }
         Command::Disks(options) => Places::find().and_then(|places| disks::run(places, &options)).map(drop),
         Command::Fast(options) => fast::run(&options).map(drop),
-        Command::Flood(options) => flood::run(&options),
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
         Command::Idle(options) => idle::run(&options).map(drop),
-        Command::Image(options) => image::run(&options),
-        Command::Indexing(options) => indexing::run(&options).map(drop),
+        Command::Indexing(options) => indexing::run(&options),
         Command::Inside(options) => Places::find().and_then(|places| inside::run(&places, &options)),
         Command::Manager(options) => manager::run(&options),
         Command::Matrix(options) => matrix::run(&options),
-        Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
         Command::Origins(options) => Places::find().and_then(|places| origins::run(places, &options)),
         Command::Preheats(options) => preheats::run(&options),
         Command::Report(options) => report::run(&options),
-        Command::Rollout(options) => rollout::run(&options).map(drop),
+        Command::Rollout(options) => rollout::run(&options),
         Command::Running(options) => running::run(&options),
         Command::Scheduler(options) => scheduler::run(&options),
-        Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),
-        Command::Spread(options) => spread::run(&options).map(drop),
         Command::UpgradeTest(options) => upgrade::run(&options),
         Command::Workloads(options) => {
             Places::find().and_then(Lab::open).and_then(|lab| lab.keep_logs(workloads::run(&lab, &options)))

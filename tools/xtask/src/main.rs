@@ -49,7 +49,7 @@ cargo xtask COMMAND
       --shard I/N            run every Nth test, starting with the Ith; only shard 1 runs the checks
   fuzz [TARGET...]           feed mutated input to the parsers of tests/fuzz, one target per core
       --seconds N            for so long each, default 60
-  bench NAME ...             measure: cloud, compare, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, running, scheduler, sick, soak or spread, each with --help (root)
+  bench NAME ...             measure: cloud, compare, disks, fast, idle, indexing, manager, models, report, rollout, running, scheduler or soak, each with --help (root)
   chaos [OPTIONS]            kill -9 each process at random moments while containers read and preheats run (root)
       --times N              each, default 20
       --fault F,...          instead of kill: stop, drip, partition, corrupt, lie, clock

@@ -120,9 +120,7 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
                 nydus_as_baseline();
             }
         }
-        Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,
         Some("manager") => databases(),
-        Some("soak" | "spread") => packages::ensure(&["iptables"])?,
         _ => {}
     }
     if command == "cloud"

@@ -160,17 +160,6 @@ pub const REAL: Recipe = Recipe {
     ..NODE
 };
 
-/// Three of those before their security updates, as far as the last point release has not taken them in.
-pub const OUTDATED: Recipe = Recipe {
-    name: "outdated",
-    versions: &[
-        Version { tag: "python", packages: &[only(&["python3.11/bookworm", "python3"])], ..V1 },
-        Version { tag: "node", packages: &[only(&["nodejs/bookworm"])], ..V1 },
-        Version { tag: "postgres", packages: &[only(&["postgresql-15/bookworm", "postgresql"])], ..V1 },
-    ],
-    ..REAL
-};
-
 const START: &str = "app/start";
 const REDIS: &str = "redis-server --daemonize yes && until redis-cli ping; do :; done";
 const POSTGRES: &str = "cd /tmp && PATH=/usr/lib/postgresql/15/bin:$PATH setpriv --reuid postgres --regid postgres --clear-groups \

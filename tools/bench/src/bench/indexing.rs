@@ -20,19 +20,19 @@ use flate2::bufread::MultiGzDecoder;
 use ring::digest::{self, SHA256};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::figures::{Figures, Samples};
+use super::figures::Figures;
 use super::rollout::images;
 use d7y_rig::places::Places;
 use d7y_rig::usage;
 
 /// The rows of the two builds, with their numbers of workers. Below four workers, one thread inflates.
-pub(super) const SERIAL: (&str, usize) = ("2 workers", 2);
-pub(super) const PARALLEL: (&str, usize) = ("8 workers", 8);
-pub(super) const HASH: &str = "SHA-256 of the tar alone";
+const SERIAL: (&str, usize) = ("2 workers", 2);
+const PARALLEL: (&str, usize) = ("8 workers", 8);
+const HASH: &str = "SHA-256 of the tar alone";
 
-pub(super) const ALL: &str = "all threads, CPU s";
-pub(super) const BUSIEST: &str = "busiest thread, CPU s";
-pub(super) const PEAK: &str = "peak MiB";
+const ALL: &str = "all threads, CPU s";
+const BUSIEST: &str = "busiest thread, CPU s";
+const PEAK: &str = "peak MiB";
 
 /// How often the threads' clocks are read. A thread's time after its last reading counts only in the total.
 const SAMPLE_EVERY: Duration = Duration::from_millis(10);
@@ -85,7 +85,7 @@ impl ChunkSink for Sink {
 ///
 /// # Errors
 /// The layer is small, is not a tar in gzip, or does not match its digests.
-pub fn run(options: &Options) -> Result<Samples> {
+pub fn run(options: &Options) -> Result<()> {
     let [image, ..] = images(&options.image)?;
     let layer = image.largest_layer("")?;
     ensure!(
@@ -107,7 +107,8 @@ pub fn run(options: &Options) -> Result<Samples> {
         record_build(&mut figures, builds[1], &layer, &blob)?;
         builds.reverse();
     }
-    Ok(figures.finish())
+    figures.print();
+    Ok(())
 }
 
 fn record_build(figures: &mut Figures, build: (&str, usize), layer: &LayerRef, blob: &[u8]) -> Result<()> {

@@ -10,6 +10,7 @@ use d7y_rig::command::{command, run};
 use d7y_rig::image::Image;
 use d7y_rig::lab::Lab;
 use d7y_rig::node::{Node, Snapshotter};
+use d7y_rig::places::Places;
 use serde_json::{Value, json};
 
 const READY: Duration = Duration::from_secs(30);
@@ -46,7 +47,7 @@ pub fn files_read(lab: &Lab, image: &Image) -> Result<PathBuf> {
 
 /// The options of `nerdctl image convert`. zstd starts faster on a slow link than the converter's default, LZ4.
 pub fn conversion(lab: &Lab, prefetch_list: Option<&Path>) -> Result<String> {
-    let mut builder = tool(lab, "nydus/bin/nydus-image")?;
+    let mut builder = builder(&lab.places)?;
     // The builder reads the list from its input. nerdctl takes it only as one argument, which a long list does not fit.
     if let Some(list) = prefetch_list {
         builder = script(lab.dir().join("builder"), &format!("exec {builder:?} \"$@\" <{list:?}"))?;
@@ -67,9 +68,9 @@ pub fn install(lab: &Lab, node: &mut Node, registry: &Value, prefetch: Prefetch)
     });
     fs::write(&settings, of_nydusd.to_string())?;
     // nydusd exits if it may not raise its limit of open files.
-    let program = tool(lab, "nydus/bin/nydusd")?;
+    let program = tool(&lab.places, "nydus/bin/nydusd")?;
     let nydusd = script(nydusd, &format!("exec {program:?} \"$@\" --rlimit-nofile 0"))?;
-    let builder = tool(lab, "nydus/bin/nydus-image")?;
+    let builder = builder(&lab.places)?;
     let text = format!(
         "version = 1\nroot = {root:?}\naddress = {socket:?}\ndaemon_mode = 'dedicated'
         system.enable = false\ncgroup.enable = false\nlog.log_to_stdout = true
@@ -77,10 +78,14 @@ pub fn install(lab: &Lab, node: &mut Node, registry: &Value, prefetch: Prefetch)
         fs_driver = 'fusedev'\nrecover_policy = 'failover'\nthreads_number = 4\n"
     );
     fs::write(&config, text)?;
-    let mut snapshotter = node.host.command(tool(lab, "containerd-nydus-grpc")?);
+    let mut snapshotter = node.host.command(tool(&lab.places, "containerd-nydus-grpc")?);
     let daemon = lab.start(&format!("{}-nydus", node.host.name), snapshotter.arg("--config").arg(config))?;
     daemon.wait_ready(READY, || socket.exists())?;
     node.switch_to(lab, Snapshotter::Nydus, &socket)
+}
+
+pub fn builder(places: &Places) -> Result<PathBuf> {
+    tool(places, "nydus/bin/nydus-image")
 }
 
 fn script(path: PathBuf, line: &str) -> Result<PathBuf> {
@@ -89,7 +94,7 @@ fn script(path: PathBuf, line: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-fn tool(lab: &Lab, name: &str) -> Result<PathBuf> {
-    let path = lab.places.tools.join(name);
+fn tool(places: &Places, name: &str) -> Result<PathBuf> {
+    let path = places.tools.join(name);
     path.canonicalize().with_context(|| format!("{} is not built; Nydus needs Go and cargo", path.display()))
 }

@@ -23,7 +23,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("tests/rig", 12),
     ("tests/sim", 5),
     ("tests/suites", 4),
-    ("tools/bench", 5),
+    ("tools/bench", 2),
     ("tools/cli", 3),
     ("tools/installer", 5),
     ("tools/sources", 2),

@@ -134,8 +134,7 @@ struct Soak<'a> {
 impl<'a> Soak<'a> {
     fn start(lab: &'a Lab, shape: &Shape, pace: Duration, dice: Dice) -> Result<Self> {
         let (seed_arguments, scheduler_arguments) = (&[SEED_LIMIT.to_owned()], &[]);
-        let layout =
-            Layout { shape, link: LINK, seed_arguments, scheduler_arguments, has_spare_scheduler: false };
+        let layout = Layout { shape, link: LINK, seed_arguments, scheduler_arguments };
         let swarm = Swarm::start(lab, &layout)?;
         let resident = Stocked::push(lab, &swarm.registry, "resident", STAY, files(0))?;
         let (catalog, log, lasting, visitors) = Default::default();

@@ -22,7 +22,7 @@ use crate::bench::figures::Figure;
 pub const ORIGIN: &str = "origin MB";
 const REQUESTS: &str = "requests";
 /// The CPU time of a host's daemons until the work has ended. The application is not counted.
-pub const CPU: [&str; 3] = ["origin CPU s", "seed CPU s", "node CPU s"];
+const CPU: [&str; 3] = ["origin CPU s", "seed CPU s", "node CPU s"];
 /// The same afterwards, for the background transfers.
 const LATER_CPU: [&str; 2] = ["later seed CPU s", "later node CPU s"];
 const MEMORY: &str = "node memory MB";

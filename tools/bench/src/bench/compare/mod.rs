@@ -21,7 +21,7 @@ use d7y_rig::lab::Lab;
 use d7y_rig::places::Places;
 use d7y_rig::progress::step;
 
-pub(super) use self::fleet::{CPU, ORIGIN};
+pub(super) use self::fleet::ORIGIN;
 use self::fleet::{Cores, Fleet};
 pub(super) use self::releases::Form;
 use self::releases::Release;
@@ -43,6 +43,8 @@ const SHARDS: u32 = 4;
 /// With --image, a real image starts for the first time in the cluster, and then on new nodes. Otherwise all nodes start a synthetic
 /// image and its next release, or read a model. The rates of `bench cloud`, a disk's 125 MB/s and a host's 32 GiB of memory are then
 /// divided by a slowdown. If the table shows that the CPU was more than 0.8 busy, choose a larger one.
+///
+/// Each conversion and index is made and timed once. It is kept in target/demo/forms until the image or the programs that made it change.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// A real image at the cloud's full rates: service, jvm, cuda, or as for `bench rollout`
@@ -60,6 +62,9 @@ pub struct Options {
     /// Run the nodes on one half of the cores, and the origin and the seed on the other
     #[arg(long)]
     split_cores: bool,
+    /// Leave out the warm start, and with it the added waits
+    #[arg(long)]
+    no_warm_start: bool,
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -134,7 +139,7 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
     Ok(figures.finish())
 }
 
-/// Publishes the image in these forms. The first release is prepared once for each round, because that time is a result too.
+/// Publishes the image in these forms. The time and the bytes of the first release's preparation are results too.
 fn prepare(
     stock: &Lab,
     options: &Options,
@@ -148,25 +153,16 @@ fn prepare(
     let original = releases::original(stock, options.image.as_deref(), &options.shape)?;
     figures.add(IMAGE, &[(MEGABYTES, original[0].prepared.image.blob_bytes() as f64 / 1e6)])?;
     for &form in forms.iter().filter(|form| **form != Form::Original) {
-        // A conversion takes minutes for a large image, so the one with a prefetch list counts as a round.
-        let (rounds, row) = match form {
-            Form::NydusListed if forms.contains(&Form::Nydus) => (1, Form::Nydus),
-            Form::NydusListed => (options.rounds, Form::Nydus),
-            Form::Nydus if forms.contains(&Form::NydusListed) => (options.rounds.max(2) - 1, form),
-            _ => (options.rounds, form),
-        };
-        let mut first = None;
-        for _ in 0..rounds {
-            let release = first.insert(original[0].in_form(stock, form)?);
-            let added = release
-                .tags()
-                .skip(usize::from(matches!(form, Form::Indexed | Form::Traced)))
-                .map(Image::blob_bytes);
-            let values = [(SECONDS, release.prepared.seconds), (MEGABYTES, added.sum::<u64>() as f64 / 1e6)];
-            figures.add(preparation(row), &values)?;
-        }
-        let later = original[1..].iter().map(|release| release.in_form(stock, form));
-        let releases = first.map(Ok).into_iter().chain(later).collect::<Result<Vec<_>>>()?;
+        let releases = original.iter().map(|release| release.in_form(&stock.places, form));
+        let releases = releases.collect::<Result<Vec<_>>>()?;
+        let first = &releases[0];
+        let added = first
+            .tags()
+            .skip(usize::from(matches!(form, Form::Indexed | Form::Traced)))
+            .map(Image::blob_bytes);
+        let values = [(SECONDS, first.prepared.seconds), (MEGABYTES, added.sum::<u64>() as f64 / 1e6)];
+        // A prefetch list does not change the work of a conversion, so both count in one row.
+        figures.add(preparation(if form == Form::NydusListed { Form::Nydus } else { form }), &values)?;
         all.insert(form, releases);
     }
     all.insert(Form::Original, original);
@@ -180,6 +176,7 @@ impl Options {
             (self.systems.is_empty()
                 || self.systems.contains(system)
                 || (**system == System::Warm && starts_image))
+                && (**system != System::Warm || !self.no_warm_start)
                 && (self.image.is_none() || system.form().is_some())
         };
         let with_seeds = |&system: &System| {

@@ -1,16 +1,14 @@
 //! The image of `bench compare`, in each form that a system needs. A real image has one release, and the [`synthetic`] one has two.
 
-use std::fs;
-
 use anyhow::{Context, Result};
 use d7y_rig::image::Image;
 use d7y_rig::lab::Lab;
-use d7y_rig::places::make_dir;
+use d7y_rig::places::Places;
 
 use super::synthetic;
 use crate::bench::cloud::site::publish;
 use crate::bench::forms::{self, Prepared};
-use crate::bench::nydus;
+use crate::bench::{nydus, programs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Form {
@@ -45,14 +43,17 @@ pub fn original(stock: &Lab, real: Option<&str>, shape: &synthetic::Shape) -> Re
 }
 
 impl Release {
-    /// Prepares the image in a lab of its own. The result replaces an earlier one in the same form.
-    pub fn in_form(&self, stock: &Lab, form: Form) -> Result<Self> {
+    /// Prepares the image in a lab of its own, unless an earlier run has done so with the same programs.
+    pub fn in_form(&self, places: &Places, form: Form) -> Result<Self> {
         let image = &self.prepared.image;
         let tag = format!("{}-{form:?}", image.tag).to_lowercase();
-        let layout = stock.dir().join("forms").join(&tag);
-        let _ = fs::remove_dir_all(&layout);
-        make_dir(&layout)?;
-        let prepared = Lab::run(|lab| match form {
+        let name = image.layout.file_name().unwrap_or_default().to_string_lossy();
+        let layout = places.cache.join("forms").join(format!("{name}-{tag}"));
+        let made_by = match form {
+            Form::Nydus | Form::NydusListed => programs::digest(&[nydus::builder(places)?])?,
+            Form::Original | Form::Indexed | Form::Traced => programs::digest_of_d7y(places)?,
+        };
+        let prepare = |lab: &Lab| match form {
             Form::Original => Ok(Prepared::unchanged(image.clone())),
             Form::Nydus => forms::convert(lab, image, &nydus::conversion(lab, None)?, &layout),
             Form::NydusListed => {
@@ -61,7 +62,8 @@ impl Release {
             }
             Form::Indexed => forms::index(lab, image, &layout),
             Form::Traced => forms::index_with_trace(lab, image, &layout),
-        })?;
+        };
+        let prepared = forms::cached(&layout, &format!("{} {made_by}", image.digest), || Lab::run(prepare))?;
         let prepared = Prepared { image: Image { tag, ..prepared.image }, ..prepared };
         Ok(Self { prepared, output: self.output.clone() })
     }

@@ -8,19 +8,19 @@ use crate::bench::cloud::SECONDS;
 use crate::bench::figures::{RATIO, Samples};
 
 /// A start's time above the warm start of the same round.
-pub const ADDED: &str = "added s";
+const ADDED: &str = "added s";
 /// A first start's time, and the median time of the image's conversion or indexing.
-pub const FROM_PUSH: &str = "s from the push";
+const FROM_PUSH: &str = "s from the push";
 
 /// A row of d7y, and the rivals that have as much preparation and know as much about the start.
-pub struct Contest {
-    pub title: &'static str,
+struct Contest {
+    title: &'static str,
     own: (System, Work),
     is_rival: fn(System) -> bool,
     column: &'static str,
 }
 
-pub const CONTESTS: [Contest; 5] = [
+const CONTESTS: [Contest; 5] = [
     // A new node has the first start's trace, so Nydus may have its prefetch list.
     Contest {
         title: "New node: added wait",
@@ -82,7 +82,7 @@ pub fn fastest(samples: &Samples, work: Work, systems: impl Iterator<Item = Syst
 
 impl Contest {
     /// The fastest rival that was measured.
-    pub fn rival(&self, samples: &Samples) -> Option<Timed> {
+    fn rival(&self, samples: &Samples) -> Option<Timed> {
         let rivals = System::value_variants().iter().copied().filter(|system| (self.is_rival)(*system));
         fastest(samples, self.own.1, rivals)
     }

@@ -13,7 +13,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
-pub(super) use self::recorder::CPU;
 use self::recorder::Recorder;
 use super::Results;
 use super::figures::Samples;

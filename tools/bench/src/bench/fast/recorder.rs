@@ -21,8 +21,6 @@ use d7y_rig::usage::{self, Meter};
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// The commands of a step, with the processes of a mount.
 const CLIENT: &str = "client";
-/// The names of the CPU times that [`Recorder::figures`] has: the node's peer, the seed, the scheduler, the origin and the client.
-pub const CPU: [&str; 5] = ["first-peer", "seed-peer", "scheduler", "nginx", CLIENT];
 
 #[derive(Default)]
 pub struct Recorder {
@@ -129,13 +127,12 @@ impl Recorder {
         table
     }
 
-    /// The MB/s, the seconds and the [`CPU`] seconds of each sample.
+    /// The MB/s and the seconds of each sample.
     pub fn figures(&self) -> Samples {
         let mut figures = Samples::new();
-        for Sample { group, step, seconds, cpu_seconds, .. } in &self.samples {
-            let cpu = CPU.map(|name| (name, cpu_seconds.get(name).copied().unwrap_or(f64::NAN)));
+        for Sample { group, step, seconds, .. } in &self.samples {
             let times = [("MB/s", step.bytes as f64 / 1e6 / seconds), ("s", *seconds)];
-            figures.add(format!("{group}: {}", step.name), &[&times[..], &cpu[..]].concat());
+            figures.add(format!("{group}: {}", step.name), &times);
         }
         figures
     }
@@ -224,7 +221,7 @@ mod tests {
             ["TLS", "get", "4.00", "500", "2.00 (curl)", "seed-peer 4.00", "1.00", "3"]
         );
         assert_eq!(recorder.table().to_string().lines().count(), 5);
-        let medians = ["MB/s", "s", "seed-peer", CLIENT].map(|it| recorder.figures().median("TLS: get", it));
-        assert_eq!(medians, [Some(500.0), Some(4.0), Some(4.0), None]);
+        let medians = ["MB/s", "s"].map(|it| recorder.figures().median("TLS: get", it));
+        assert_eq!(medians, [Some(500.0), Some(4.0)]);
     }
 }

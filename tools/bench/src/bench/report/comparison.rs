@@ -5,9 +5,9 @@ use clap::ValueEnum;
 use super::chart::{Bar, Group, svg};
 use super::markdown::{cell, number, table};
 use crate::bench::cloud::{MEGABYTES, SECONDS};
-use crate::bench::compare::waits::{ADDED, CONTESTS, FROM_PUSH, fastest};
-use crate::bench::compare::{CPU, Form, IMAGE, MODEL, ORIGIN, Seed, System, Work, preparation};
-use crate::bench::figures::{RATIO, Samples};
+use crate::bench::compare::waits::fastest;
+use crate::bench::compare::{Form, IMAGE, MODEL, ORIGIN, Seed, System, Work, preparation};
+use crate::bench::figures::Samples;
 
 fn name(system: System) -> &'static str {
     match system {
@@ -50,7 +50,11 @@ pub fn results(samples: &Samples, works: &[(Work, &str)]) -> String {
         Some(size) => format!("The image has {size:.0} MB."),
         None => format!("The model has {:.0} MB.", samples.median(MODEL, MEGABYTES).unwrap_or_default()),
     };
-    let steps = [(Form::Nydus, "Its conversion for Nydus"), (Form::Indexed, "`d7y image index`")];
+    let steps = [
+        (Form::Nydus, "Its conversion for Nydus"),
+        (Form::Indexed, "`d7y image index`"),
+        (Form::Traced, "Indexing it with a trace"),
+    ];
     let steps = steps.into_iter().filter_map(|(form, step)| {
         let of = |column| samples.median(&preparation(form), column);
         Some(format!(
@@ -60,42 +64,7 @@ pub fn results(samples: &Samples, works: &[(Work, &str)]) -> String {
         ))
     });
     let times = table(&format!("System{titles}"), rows);
-    format!("{size}{}\n\n{times}{}{}", steps.collect::<String>(), costs(samples, works), contests(samples))
-}
-
-/// The wait and the CPU time of each start. Empty for a model.
-fn costs(samples: &Samples, works: &[(Work, &str)]) -> String {
-    let starts =
-        works.iter().flat_map(|work| System::value_variants().iter().map(move |system| (work, *system)));
-    let rows = starts.filter_map(|(&(work, title), system)| {
-        let row = &system.row(work, Seed::Cold);
-        let others = [FROM_PUSH].into_iter().chain(CPU);
-        let others: Vec<_> =
-            others.map(|column| samples.median(row, column).map_or("-".into(), number)).collect();
-        Some(format!(
-            "{title}: {} | {} | {}",
-            name(system),
-            cell(samples.spread(row, ADDED)?),
-            others.join(" | ")
-        ))
-    });
-    further_table(
-        "Start | Added wait, s | From the push, s | Origin, CPU s | Seed, CPU s | Node, CPU s",
-        rows,
-    )
-}
-
-fn contests(samples: &Samples) -> String {
-    let rows = CONTESTS.iter().filter_map(|contest| {
-        let (rival, ratio) = (contest.rival(samples)?.system, samples.spread(contest.title, RATIO)?);
-        Some(format!("{} | {} | {}", contest.title, name(rival), cell(ratio)))
-    });
-    further_table("Case | Fastest rival | d7y / rival", rows)
-}
-
-fn further_table(titles: &str, rows: impl Iterator<Item = String>) -> String {
-    let mut rows = rows.peekable();
-    if rows.peek().is_some() { format!("\n{}", table(titles, rows)) } else { String::new() }
+    format!("{size}{}\n\n{times}", steps.collect::<String>())
 }
 
 /// Each group has d7y as it ships, and the fastest row of each kind of rival.
@@ -159,21 +128,6 @@ mod tests {
             assert!(text.contains(part), "{part} is not in {text}");
         }
         assert!(!text.contains("containerd"));
-    }
-
-    #[test]
-    fn with_a_warm_start_the_tables_have_added_waits_and_the_fastest_rival() {
-        let mut samples = samples();
-        samples.add(System::Warm.row(Work::Image, Seed::Cold), &[(SECONDS, 0.25), (ORIGIN, 0.0)]);
-        crate::bench::compare::waits::add(&mut samples);
-        let text = results(&samples, &[(Work::Image, "A"), (Work::NewNode, "B")]);
-        for part in [
-            "| A: Nydus, prefetch list | 1.8 (1.8–1.8) | 11.0 |",
-            "| B: d7y | 0.25 (0.25–0.25) | - |",
-            "| New node: added wait | Nydus, prefetch list | 0.14 (0.14–0.14) |",
-        ] {
-            assert!(text.contains(part), "{part} is not in {text}");
-        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The tables of the pages, and the comments between which they stand.
+//! The tables of the page, and the comments between which they stand.
 
 use crate::bench::figures::Spread;
 

@@ -8,43 +8,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::bench::figures::Samples;
 
-/// d7y's rows, and the rows that are the fastest rival of one of them in the full tables.
-const FASTEST: &str =
-    "containerd,nydus-alone-with-prefetch,nydus-listed,d7y,d7y-indexed,d7y-traced,d7y-converted";
-
+/// In the order of their importance, which is the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Section {
-    // It runs first, because memory that other sections leave in this process would count in its peak.
-    /// The CPU time and memory for indexing the JVM image's largest layer
-    Indexing,
-    /// The Python service, beside its rivals
-    Service,
-    /// The JVM job, beside its rivals
-    Jvm,
-    /// PyTorch with CUDA, beside its rivals
+    /// PyTorch with CUDA
     Cuda,
-    /// The Python service from a private registry
-    ServicePrivate,
-    /// The Python service, with the node on cores of its own
-    ServiceSplit,
-    /// The same for the JVM job
-    JvmSplit,
-    /// The same for PyTorch with CUDA
-    CudaSplit,
-    /// The synthetic image on eight nodes
-    ManyNodes,
-    /// A synthetic image that stands for 24 GB of files
-    LargeImage,
     /// A model on eight nodes
     Model,
-    /// The Python service with fast disks and a distant registry
-    RoundTrip,
+    /// The Python service
+    Service,
+    /// The synthetic image on eight nodes
+    ManyNodes,
+    /// The Spark job on the JVM
+    Jvm,
+    /// 10,000 small files, beside curl
+    SmallFiles,
     /// A model on one node with fast disks
     OneNode,
     /// A large file, beside curl
     Files,
-    /// 10,000 small files, beside curl
-    SmallFiles,
     /// The memory of idle daemons
     Memory,
 }
@@ -54,6 +36,9 @@ pub enum Section {
 pub struct Measured {
     /// The arguments of `cargo xtask bench`.
     pub command: String,
+    /// The digest of d7y's programs.
+    #[serde(default)]
+    pub programs: String,
     /// The version of the programs, and the machine.
     pub conditions: String,
     pub samples: Samples,
@@ -66,39 +51,33 @@ impl Section {
 
     /// The arguments of `cargo xtask bench`, without the number of rounds.
     pub fn command(self) -> String {
-        let variant = |options| format!("compare --image {options} --systems {FASTEST}");
-        let command = match self {
-            Self::ServicePrivate => &variant("service --private"),
-            Self::ServiceSplit => &variant("service --split-cores"),
-            Self::JvmSplit => &variant("jvm --split-cores"),
-            Self::CudaSplit => &variant("cuda --split-cores"),
-            Self::Indexing => "indexing --image jvm",
-            Self::Service => "compare --image service",
-            Self::Jvm => {
-                "compare --image jvm --systems containerd-default,containerd,nydus,nydus-on-demand,\
-                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed,d7y-traced"
-            }
-            Self::Cuda => {
-                "compare --image cuda --systems containerd-default,containerd,nydus,nydus-on-demand,\
-                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed,d7y-traced"
-            }
-            Self::ManyNodes => {
-                "compare --seed cold --systems containerd,nydus,nydus-listed-shared,nydus-alone-with-prefetch,\
-                 nydus-listed,d7y,d7y-converted"
-            }
-            Self::LargeImage => "compare --seed cold --nodes 1 --image-mib 600 --systems d7y",
-            Self::Model => "compare --seed cold --systems aria2,dfget,d7y-get,aria2-memory,d7y-mount",
-            Self::RoundTrip => {
-                "rollout --image service --rows first,new-node,published,nydus-image --nydus --registry-round-trip 30"
-            }
-            Self::OneNode => "cloud --rows aria2,get-new,get-seeded,mount-new,mount-seeded --shard-mib 128",
-            Self::Files => "fast --mib 512 --networks tls",
-            Self::SmallFiles => {
-                "fast --mib 0 --files 10000 --ways get,mount,proxy,mirror,hub,s3 --networks tls"
-            }
-            Self::Memory => "idle --settle 10",
+        // Each image has the variants of Nydus that are fastest for it, alone and through Dragonfly.
+        let image = |options: &str, systems: &str| {
+            format!("compare {options} --no-warm-start --systems containerd-default,containerd,{systems}")
         };
-        command.to_owned()
+        match self {
+            Self::Cuda => image("--image cuda", "nydus-listed-shared,nydus-listed,d7y,d7y-traced"),
+            Self::Model => "compare --seed cold --systems aria2,dfget,d7y-get,aria2-memory,d7y-mount".into(),
+            Self::Service => image(
+                "--image service",
+                "nydus,nydus-alone-with-prefetch,nydus-listed,d7y,d7y-indexed,d7y-traced,d7y-converted",
+            ),
+            Self::ManyNodes => image("--seed cold", "nydus-listed-shared,nydus-listed,d7y,d7y-converted"),
+            Self::Jvm => image("--image jvm", "nydus-listed-shared,nydus-alone-with-prefetch,d7y,d7y-traced"),
+            Self::SmallFiles => {
+                "fast --mib 0 --files 10000 --ways get,mount,proxy,mirror,hub,s3 --networks tls".into()
+            }
+            Self::OneNode => {
+                "cloud --rows aria2,get-new,get-seeded,mount-new,mount-seeded --shard-mib 128".into()
+            }
+            Self::Files => "fast --mib 512 --networks tls".into(),
+            Self::Memory => "idle --settle 10".into(),
+        }
+    }
+
+    /// Whether `directory` has readable results of this command with these programs.
+    pub fn is_measured(self, directory: &Path, command: &str, programs: &str) -> bool {
+        matches!(self.load(directory), Ok(Some(kept)) if kept.command == command && kept.programs == programs)
     }
 
     /// The results that `directory` has from an earlier run.

@@ -8,7 +8,7 @@ mod lazy;
 mod nydus;
 mod origin;
 mod releases;
-pub(super) mod rows;
+mod rows;
 mod stage;
 
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use clap::ValueEnum;
 use self::rows::Row;
 pub(super) use self::stage::cache_blobs;
 use self::stage::{Network, Stage};
-use super::figures::{Figures, Samples};
+use super::figures::Figures;
 use super::forms::{self, Prepared};
 use d7y_rig::command::{command, run as succeed};
 use d7y_rig::host::Link;
@@ -72,7 +72,7 @@ enum Part {
 ///
 /// # Errors
 /// A start failed. The earlier ones are kept.
-pub fn run(options: &Options) -> Result<Samples> {
+pub fn run(options: &Options) -> Result<()> {
     succeed(&mut command("igzip", ["--version"])).context("containerd needs igzip, from the package isal")?;
     let images = images(&options.image)?;
     let usual: Vec<_> = Row::value_variants().iter().copied().filter(|row| !row.is_lazy()).collect();
@@ -118,7 +118,8 @@ pub fn run(options: &Options) -> Result<Samples> {
     println!(
         "A ratio is the median of the rounds' own ratios. The targets are for the CUDA image, but for those of lazy formats."
     );
-    Ok(figures.finish())
+    figures.print();
+    Ok(())
 }
 
 /// The parts that need the image in another form, which is written below `layouts`.
