@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use clap::Command;
+use d7y_sources::args::STORAGE_HEADING;
 
 /// Commands by task, the common ones first. A command that is not named here is listed under [`OTHER`].
 const GROUPS: &[(&str, &str)] = &[
@@ -26,9 +27,7 @@ const GET_FLAGS: &[(Option<&str>, &str)] = &[
     (Some("Hugging Face"), "hf_token hf_revision hf_base_url local_dir"),
     (Some("ModelScope and OpenCSG"), "ms_token ms_revision ms_base_url csg_token csg_revision csg_base_url"),
     (
-        Some(
-            "Object stores (set AWS_*, GOOGLE_* or AZURE_* in the environment to keep secrets out of the process list)",
-        ),
+        Some(STORAGE_HEADING),
         "endpoint region access_key_id access_key_secret session_token credential_path _acl",
     ),
     (Some("HDFS"), "hdfs_user hdfs_delegation_token"),

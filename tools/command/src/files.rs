@@ -2,12 +2,11 @@
 //!
 //! [`Choice::resolve`] combines them with the environment and the peer's configuration.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use d7y_peer::Config;
-use d7y_sources::args::{self, HubAccess, Purpose, digest, glob};
+use d7y_sources::args::{self, Hdfs, HubAccess, Purpose, Storage, digest, glob};
 use d7y_types::Sha256Digest;
 use globset::Glob;
 
@@ -94,51 +93,6 @@ pub struct HubFlags {
     pub is_anonymous: bool,
 }
 
-#[derive(clap::Args, Debug, Clone)]
-pub struct Hdfs {
-    /// User name for hdfs:// without Kerberos
-    #[arg(long, env = "HADOOP_USER_NAME", value_name = "NAME")]
-    pub hdfs_user: Option<String>,
-    /// Delegation token for hdfs:// with Kerberos: the urlString that GETDELEGATIONTOKEN returns. No peer other than this node's receives it
-    #[arg(long, env = "HDFS_DELEGATION_TOKEN", hide_env_values = true, value_name = "TOKEN")]
-    pub hdfs_delegation_token: Option<String>,
-}
-
-// These flags override the environment.
-#[derive(clap::Args, Debug, Clone)]
-#[command(
-    next_help_heading = "Object stores (set AWS_*, GOOGLE_* or AZURE_* in the environment to keep secrets out of the process list)"
-)]
-pub struct Storage {
-    /// Endpoint of the store, if it is not the cloud's default, such as http://minio.example:9000
-    #[arg(long = "storage-endpoint", value_name = "URL")]
-    pub endpoint: Option<String>,
-    /// Region, for S3, OSS, OBS and COS
-    #[arg(long = "storage-region")]
-    pub region: Option<String>,
-    /// Access key id; for Azure, the account name
-    #[arg(long = "storage-access-key-id", value_name = "ID")]
-    pub access_key_id: Option<String>,
-    /// Secret access key; for Azure, the account key
-    #[arg(long = "storage-access-key-secret", value_name = "SECRET")]
-    pub access_key_secret: Option<String>,
-    /// Session token, for S3, OSS, OBS and COS
-    #[arg(long = "storage-session-token", visible_alias = "storage-security-token", value_name = "TOKEN")]
-    pub session_token: Option<String>,
-    /// The key file of a Google service account
-    #[arg(long = "storage-credential-path", value_name = "FILE")]
-    pub credential_path: Option<String>,
-    /// Ignored; accepted for compatibility with dfget.
-    #[arg(long = "storage-predefined-acl", hide = true)]
-    _acl: Option<String>,
-    /// A volume's settings and keys, which count as environment variables.
-    #[arg(skip)]
-    pub variables: BTreeMap<String, String>,
-    /// The URL of the node's agent for EKS Pod Identity.
-    #[arg(skip)]
-    pub identity_agent: Option<String>,
-}
-
 impl Choice {
     pub fn resolve(&self, config: &Config) -> args::Choice {
         let Self { hubs, hdfs, storage, .. } = self.clone();
@@ -176,18 +130,8 @@ impl Choice {
                 hubs.ms_revision,
             ),
             opencsg: access(hubs.csg_base_url, named(hubs.csg_token, "--csg-token"), hubs.csg_revision),
-            hdfs_user: hdfs.hdfs_user,
-            hdfs_token: hdfs.hdfs_delegation_token,
-            storage: args::Storage {
-                endpoint: storage.endpoint,
-                region: storage.region,
-                access_key_id: storage.access_key_id,
-                access_key_secret: storage.access_key_secret,
-                session_token: storage.session_token,
-                credential_path: storage.credential_path,
-                variables: storage.variables,
-                identity_agent: storage.identity_agent,
-            },
+            hdfs,
+            storage,
             origin: config.origins(),
             peer_socket: config.local.socket.clone(),
             proof_lifetime: config.access.proof_lifetime.get(),

@@ -23,14 +23,11 @@ pub struct Answer {
 }
 
 pub async fn get(address: SocketAddr, path: &str) -> Result<Answer> {
-    send(address, &Request::get(path)).await
+    let connecting = async { Ok(TcpStream::connect(address).await?) };
+    send_over(connecting, &address.to_string(), &Request::get(path)).await
 }
 
-pub async fn send(address: SocketAddr, request: &Request<'_>) -> Result<Answer> {
-    send_over(async { Ok(TcpStream::connect(address).await?) }, &address.to_string(), request).await
-}
-
-/// The same by a connection of the caller's, to a host of that name.
+/// Sends a request by a connection of the caller's, to a host of that name.
 pub async fn send_over<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     connecting: impl Future<Output = Result<S>>,
     host: &str,

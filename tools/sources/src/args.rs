@@ -14,6 +14,8 @@ use http::{HeaderName, HeaderValue};
 use super::checksums::Checksums;
 use super::typed;
 
+pub const STORAGE_HEADING: &str = "Object stores (set AWS_*, GOOGLE_* or AZURE_* in the environment to keep secrets out of the process list)";
+
 /// The files that are meant, and the means to open their origin.
 #[derive(Clone)]
 pub struct Choice {
@@ -33,8 +35,7 @@ pub struct Choice {
     pub hf_warnings: Vec<String>,
     pub modelscope: HubAccess,
     pub opencsg: HubAccess,
-    pub hdfs_user: Option<String>,
-    pub hdfs_token: Option<String>,
+    pub hdfs: Hdfs,
     pub storage: Storage,
     pub origin: OriginConfig,
     pub peer_socket: PathBuf,
@@ -60,18 +61,46 @@ pub struct HubAccess {
     pub revision: String,
 }
 
-/// An object store's settings. They take precedence over the environment.
-#[derive(Clone)]
+#[derive(clap::Args, Debug, Clone)]
+pub struct Hdfs {
+    /// User name for hdfs:// without Kerberos
+    #[arg(long, env = "HADOOP_USER_NAME", value_name = "NAME")]
+    pub hdfs_user: Option<String>,
+    /// Delegation token for hdfs:// with Kerberos: the urlString that GETDELEGATIONTOKEN returns. No peer other than this node's receives it
+    #[arg(long, env = "HDFS_DELEGATION_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    pub hdfs_delegation_token: Option<String>,
+}
+
+// These flags override the environment.
+#[derive(clap::Args, Debug, Clone)]
+#[command(next_help_heading = STORAGE_HEADING)]
 pub struct Storage {
+    /// Endpoint of the store, if it is not the cloud's default, such as http://minio.example:9000
+    #[arg(long = "storage-endpoint", value_name = "URL")]
     pub endpoint: Option<String>,
+    /// Region, for S3, OSS, OBS and COS
+    #[arg(long = "storage-region")]
     pub region: Option<String>,
+    /// Access key id; for Azure, the account name
+    #[arg(long = "storage-access-key-id", value_name = "ID")]
     pub access_key_id: Option<String>,
+    /// Secret access key; for Azure, the account key
+    #[arg(long = "storage-access-key-secret", value_name = "SECRET")]
     pub access_key_secret: Option<String>,
+    /// Session token, for S3, OSS, OBS and COS
+    #[arg(long = "storage-session-token", visible_alias = "storage-security-token", value_name = "TOKEN")]
     pub session_token: Option<String>,
+    /// The key file of a Google service account
+    #[arg(long = "storage-credential-path", value_name = "FILE")]
     pub credential_path: Option<String>,
+    /// Ignored; accepted for compatibility with dfget.
+    #[arg(long = "storage-predefined-acl", hide = true)]
+    _acl: Option<String>,
     /// A volume's settings and keys, which count as environment variables.
+    #[arg(skip)]
     pub variables: BTreeMap<String, String>,
     /// The URL of the node's agent for EKS Pod Identity.
+    #[arg(skip)]
     pub identity_agent: Option<String>,
 }
 

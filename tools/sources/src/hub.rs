@@ -232,8 +232,8 @@ impl Repository {
         let mut caches = answer.headers().get_all("cache-status").iter();
         ensure!(!caches.any(|cache| cache.as_bytes().starts_with(b"d7y;")), "the hub is a peer");
         // This request is no part of the listing, so it has its own budget.
-        let batch: Batch = document(answer, &ListingBudget::new(&self.choice)).await?;
-        Ok(batch.signed_urls(&self.hub))
+        let Batch { objects } = document(answer, &ListingBudget::new(&self.choice)).await?;
+        Ok(objects.iter().filter_map(|object| batch::signed_url(&self.hub, object)).collect())
     }
 }
 

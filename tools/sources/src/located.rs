@@ -28,14 +28,10 @@ impl Located {
 
     /// Fails if a hub has listed the file with another length.
     pub fn check_length(&self, bytes: u64) -> Result<()> {
-        match self.listed_bytes {
-            Some(listed) if listed != bytes => {
-                bail!(
-                    "the hub lists the file with {listed} bytes, but sent {bytes}; check the hub's endpoint and your token"
-                )
-            }
-            _ => Ok(()),
-        }
+        let Some(listed) = self.listed_bytes.filter(|listed| *listed != bytes) else { return Ok(()) };
+        bail!(
+            "the hub lists the file with {listed} bytes, but sent {bytes}; check the hub's endpoint and your token"
+        )
     }
 
     /// With the newest URL.

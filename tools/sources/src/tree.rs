@@ -10,7 +10,7 @@ use d7y_proto::local::Header;
 use globset::GlobSet;
 use url::form_urlencoded::byte_serialize;
 
-use super::args::Choice;
+use super::args::{Choice, Hdfs};
 use super::download::Download;
 use super::found::{Found, ListingSize};
 
@@ -29,9 +29,10 @@ pub fn top(given: &str, choice: &Choice, mut headers: Vec<Header>) -> Result<Dow
     let slash = if is_directory(given) && !is_directory(path) { "/" } else { "" };
     let mut query = query.to_owned();
     if matches!(TreeProtocol::of(given), Some(TreeProtocol::WebHdfs(_))) {
+        let Hdfs { hdfs_user: user, hdfs_delegation_token: token } = &choice.hdfs;
         let said = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());
-        headers.extend(said(&choice.hdfs_token).map(|value| Header { name: HDFS_TOKEN.into(), value }));
-        if let Some(user) = said(&choice.hdfs_user).filter(|_| query.is_empty()) {
+        headers.extend(said(token).map(|value| Header { name: HDFS_TOKEN.into(), value }));
+        if let Some(user) = said(user).filter(|_| query.is_empty()) {
             query = format!("?{HDFS_USER}={}", byte_serialize(user.as_bytes()).collect::<String>());
         }
     }

@@ -55,18 +55,13 @@ pub fn utf8(line: &[u8]) -> Result<&str> {
 
 pub fn decode(bytes: Vec<u8>) -> Result<Vec<u8>> {
     let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
-        _ => bytes,
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest).map(String::into_bytes),
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest).map(String::into_bytes),
+        _ => Ok(bytes),
     };
+    let text = text.ok().context("the file is not valid UTF-16")?;
     ensure!(!text.contains(&0), "the file is binary, or UTF-16 without a byte-order mark; save it as UTF-8");
     Ok(text)
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).map(String::into_bytes).context("the file is not valid UTF-16")
 }
 
 #[cfg(test)]

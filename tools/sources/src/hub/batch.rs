@@ -41,7 +41,7 @@ struct LargeFile {
 
 #[derive(Deserialize)]
 pub struct Batch {
-    objects: Vec<Value>,
+    pub objects: Vec<Value>,
 }
 
 impl Batches {
@@ -100,15 +100,8 @@ impl LargeFile {
     }
 }
 
-impl Batch {
-    /// The usable URLs, by the hex digest of their file.
-    pub fn signed_urls(&self, hub: &Hub) -> HashMap<String, String> {
-        self.objects.iter().filter_map(|object| signed_url(hub, object)).collect()
-    }
-}
-
 /// Only a URL that works without headers can be given to a seed.
-fn signed_url(hub: &Hub, object: &Value) -> Option<(String, String)> {
+pub fn signed_url(hub: &Hub, object: &Value) -> Option<(String, String)> {
     let download = &object["actions"]["download"];
     let url = Url::parse(download["href"].as_str()?).ok()?;
     let is_usable = matches!(url.scheme(), "http" | "https")
