@@ -50,7 +50,7 @@ impl Known<'_> {
         if has_other_tag || differ(known.port, wanted.port) {
             return false;
         }
-        let (known, path) = (known.path(), wanted.path());
+        let (known, path) = (known.path, wanted.path);
         let is_whole = wanted.tag.or(wanted.port).or(wanted.digest).is_some();
         match is_whole {
             true => known == path || known.ends_with(&format!("/{path}")),
@@ -68,12 +68,11 @@ fn begins_digest(text: &str, digest: &str) -> bool {
         && hex(digest).starts_with(&digits)
 }
 
-#[derive(Debug, Default)]
 struct Parts<'a> {
+    /// The host, if there is one, and the repository.
+    path: String,
     /// Only of a name with a repository below it: alone, `app:5000` is a tag.
-    host: Option<&'a str>,
     port: Option<&'a str>,
-    repository: &'a str,
     tag: Option<&'a str>,
     digest: Option<&'a str>,
 }
@@ -84,15 +83,11 @@ impl<'a> Parts<'a> {
         let tag = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
         let (name, tag) = split(tag, name);
         let Some((host, repository)) = name.split_once('/') else {
-            return Self { repository: name, tag, digest, ..Self::default() };
+            return Self { path: name.to_owned(), port: None, tag, digest };
         };
         let port = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
         let (host, port) = split(port, host);
-        Self { host: Some(host), port, repository, tag, digest }
-    }
-
-    fn path(&self) -> String {
-        self.host.map_or_else(|| self.repository.to_owned(), |host| format!("{host}/{}", self.repository))
+        Self { path: format!("{host}/{repository}"), port, tag, digest }
     }
 }
 

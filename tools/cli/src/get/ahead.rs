@@ -49,13 +49,9 @@ impl Source {
 
 impl Ahead {
     pub fn begin(from: &File, progress: &FileProgress, to: &Arc<File>) -> Option<Self> {
-        Some(Self::new(Source::of(from, progress)?, to))
-    }
-
-    fn new(source: Source, to: &Arc<File>) -> Self {
         let allocates =
             rustix::fs::fstatfs(to).is_ok_and(|found| u64::try_from(found.f_type) == Ok(EXT4_MAGIC));
-        Self { to: to.clone(), allocates, source, copied: HashSet::new() }
+        Some(Self { to: to.clone(), allocates, source: Source::of(from, progress)?, copied: HashSet::new() })
     }
 
     /// Copies for a moment. What fails is left for the end, where it is said.
@@ -149,7 +145,7 @@ mod tests {
             ("another file", progress(5, 4), false, "AABBCCD"),
         ] {
             let (from, mut to) = (file(b"aabb..d\0YY"), Arc::new(file(b"")));
-            let mut ahead = Ahead::new(Source::of(&from, &progress(5, 0)).unwrap(), &to);
+            let mut ahead = Ahead::begin(&from, &progress(5, 0), &to).unwrap();
             ahead.step(&from, &progress(5, 0));
             let whole = if is_same_file { from } else { file(b"") };
             whole.write_all_at(b"AABBCCD\0", 0).unwrap();

@@ -14,8 +14,6 @@ use super::copy;
 
 /// The bytes of a local file that are hashed in one step.
 const STEP_BYTES: u64 = 4 << 20;
-/// Files in /proc/sys refuse a read of a whole step.
-const READ_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Checksum {
@@ -62,16 +60,6 @@ impl Checksum {
 pub async fn digest_of(file: &Arc<File>, bytes: u64) -> io::Result<Sha256Digest> {
     let hasher = read(file, bytes, Hasher::digest(), Hasher::update, drop).await?;
     Ok(Sha256Digest(hasher.finish().expect("a SHA-256 has 32 bytes")))
-}
-
-/// The digest and the length of all that a file gives. Some file systems state another size. Blocks.
-pub fn digest_to_end(mut file: &File) -> io::Result<(Sha256Digest, u64)> {
-    let (mut hasher, mut buffer, mut bytes) = (Hasher::digest(), vec![0; READ_BYTES], 0);
-    while let read @ 1.. = io::Read::read(&mut file, &mut buffer)? {
-        hasher.update(&buffer[..read]);
-        bytes += read as u64;
-    }
-    Ok((Sha256Digest(hasher.finish().expect("a SHA-256 has 32 bytes")), bytes))
 }
 
 /// Adds the first bytes of a file to `sum`. `advanced` gets the offset after each step.

@@ -32,33 +32,26 @@ impl DfgetFlags {
     }
 
     pub fn say_what_is_ignored(&self) {
+        let say = |flag: &str, why: &str| eprintln!("d7y: {flag} is ignored: {why}");
         let no_log = "this command writes no log; see the peer's log";
-        let flags = [
-            (
-                self.force_hard_link,
-                "--force-hard-link",
-                "the file is copied, or cloned if the file system supports that",
-            ),
-            (
-                self.content_for_calculating_task_id.is_some(),
-                "--content-for-calculating-task-id",
-                "use --digest or --filter-query to share one copy between URLs",
-            ),
-            (
-                self.piece_length.is_some(),
-                "--piece-length",
-                "the piece length is derived from the file's size",
-            ),
-            (self.log_level.is_some(), "--log-level", no_log),
-            (self.console, "--console", no_log),
-            (
-                self.socket.is_some() && self.socket().is_none(),
-                "--endpoint",
-                "it names the socket of Dragonfly's daemon; d7y uses the peer's socket",
-            ),
-        ];
-        for (_, flag, why) in flags.into_iter().filter(|(is_given, ..)| *is_given) {
-            eprintln!("d7y: {flag} is ignored: {why}");
+        if self.force_hard_link {
+            say("--force-hard-link", "the file is copied, or cloned if the file system supports that");
+        }
+        if self.content_for_calculating_task_id.is_some() {
+            let why = "use --digest or --filter-query to share one copy between URLs";
+            say("--content-for-calculating-task-id", why);
+        }
+        if self.piece_length.is_some() {
+            say("--piece-length", "the piece length is derived from the file's size");
+        }
+        if self.log_level.is_some() {
+            say("--log-level", no_log);
+        }
+        if self.console {
+            say("--console", no_log);
+        }
+        if self.socket.is_some() && self.socket().is_none() {
+            say("--endpoint", "it names the socket of Dragonfly's daemon; d7y uses the peer's socket");
         }
     }
 }

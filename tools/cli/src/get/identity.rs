@@ -5,7 +5,6 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -15,7 +14,7 @@ use indicatif::ProgressBar;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::checksum::{self, Hasher};
-use super::draft::Draft;
+use super::draft::{self, Draft};
 use super::output::Target;
 use super::progress::{Outcome, Progress, say_file};
 use crate::source::Download;
@@ -104,9 +103,7 @@ impl Identity {
             for (offset, theirs) in
                 read_samples(self.version(), true, |range| origin.part(range)).await.ok()?
             {
-                let mut own = vec![0; theirs.len()];
-                output.read_exact_at(&mut own, offset).ok()?;
-                (own == theirs).then_some(())?;
+                draft::read(&output, offset, theirs.len()).ok().filter(|own| *own == theirs)?;
             }
         }
         target.check(&output, bytes).await.ok()?;

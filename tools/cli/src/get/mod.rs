@@ -23,7 +23,6 @@ mod transfer;
 mod unpack;
 
 pub use args::{Args, with_tip};
-pub use checksum::digest_to_end;
 pub use progress::print;
 
 use std::path::{Path, PathBuf};

@@ -70,11 +70,8 @@ impl Partial {
         let finished = if is_at(&self.file, &self.path) && self.bytes() == draft.bytes() {
             target.finish(draft).await
         } else {
-            async {
-                draft.flush().await?;
-                target.write(self.file.clone(), draft.bytes()).await
-            }
-            .await
+            draft.flush().await.inspect_err(|_| self.discard())?;
+            target.write(self.file.clone(), draft.bytes()).await
         };
         self.discard();
         finished

@@ -51,11 +51,14 @@ pub fn convert(
         image.other_blobs == 0,
         "{source} lists blobs that are not layers, which the conversion would lose; convert an image without such blobs"
     );
-    let mut config: Value = serde_json::from_slice(&runtime.block_on(origin.config_of(source, image))?)?;
-    let (mut converter, mut new) = (
-        LayerConverter::new(format),
-        NewImage { registry, target, descriptors: Vec::new(), diff_ids: Vec::new() },
-    );
+    let mut config: Value =
+        serde_json::from_slice(image.documents.last().context("the image has no config")?)?;
+    let mut converter = match format {
+        TargetFormat::Erofs => LayerConverter::Erofs(Vec::new()),
+        TargetFormat::Estargz => LayerConverter::Estargz,
+        TargetFormat::Nydus => LayerConverter::Nydus(RafsImage::default()),
+    };
+    let mut new = NewImage { registry, target, descriptors: Vec::new(), diff_ids: Vec::new() };
     for layer in &image.layers {
         let was = format!("{} {}", short(&layer.digest.to_string()), amount(layer.size));
         new.add(&was, |blob| converter.layer(registry, layer, blob))
@@ -67,14 +70,9 @@ pub fn convert(
     }
     *config.pointer_mut("/rootfs/diff_ids").context("the image's config lists no layers")? =
         json!(new.diff_ids);
-    runtime
-        .block_on(origin.publisher().push_manifest(
-            target,
-            IMAGE_CONFIG,
-            config.to_string().into(),
-            new.descriptors,
-        ))
-        .with_context(|| not_pushed(target))
+    let publisher = origin.publisher();
+    let pushing = publisher.push_manifest(target, IMAGE_CONFIG, config.to_string().into(), new.descriptors);
+    runtime.block_on(pushing).with_context(|| not_pushed(target))
 }
 
 /// A blob on its way into a file of `$TMPDIR`.
@@ -89,14 +87,6 @@ enum LayerConverter {
 }
 
 impl LayerConverter {
-    fn new(format: TargetFormat) -> Self {
-        match format {
-            TargetFormat::Erofs => Self::Erofs(Vec::new()),
-            TargetFormat::Estargz => Self::Estargz,
-            TargetFormat::Nydus => Self::Nydus(RafsImage::default()),
-        }
-    }
-
     /// Gives nothing where the layer needs no blob of its own.
     fn layer(&mut self, registry: &Registry, layer: &LayerRef, blob: &mut Spool) -> Result<Option<NewLayer>> {
         let device = scratch()?;

@@ -49,8 +49,6 @@ fn regular(path: &Path) -> io::Result<File> {
 }
 
 impl Source for LayerFile {
-    const READ_WHOLE: &str = "readable; the digest was not verified, because there is no manifest";
-
     fn range(&self, layer: &LayerRef, blob: Sha256Digest, range: ByteRange) -> io::Result<Vec<u8>> {
         let beside = self.path.with_file_name(blob.to_string().trim_start_matches("sha256:"));
         let file = if blob == layer.digest { self.blob.try_clone()? } else { regular(&beside)? };

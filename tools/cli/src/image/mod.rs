@@ -25,8 +25,7 @@ use crate::status;
 use convert::TargetFormat;
 use publish::Publication;
 use registry::Registry;
-use trace::Trace;
-use view::{View, Viewed, each_layer};
+use view::{Viewed, each_layer};
 
 /// For 16 MiB of an index or a copy: enough at 500 kbit/s.
 const UPLOAD: Duration = Duration::from_secs(300);
@@ -109,9 +108,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Command::Status(args) => crate::block_on(status::image(args)),
         Command::Fetch(args) => crate::block_on(fetch::fetch(args)),
         Command::Convert { image, target, format } => convert(image, target, *format),
-        Command::Inspect { image, output } => image.show(View::Formats(*output)),
-        Command::Tree(image) => image.show(View::Files),
-        Command::Check(image) => image.show(View::Verdicts),
+        Command::Inspect { image, output } => view::inspect(&image.open()?, *output),
+        Command::Tree(image) => view::tree(&image.open()?),
+        Command::Check(image) => Ok(view::check(&image.open()?)),
         Command::Index { image, key, force, trace } => index(image, key, *force, *trace),
     };
     let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
@@ -137,10 +136,10 @@ fn index(named: &Named, key: &Path, replaces: bool, adds_trace: bool) -> Result<
     let signer =
         IndexSigner::from_hex(&std::fs::read_to_string(key).with_context(no_key)?).with_context(no_key)?;
     let (registry, image) = named.open_to_push(UPLOAD)?;
-    let trace = adds_trace.then(|| registry.runtime.block_on(Trace::recorded(&named.peer, image.manifest)));
+    let trace = adds_trace.then(|| registry.runtime.block_on(trace::recorded(&named.peer, image.manifest)));
     let (trace, publication) =
         (trace.transpose()?, Publication { registry: &registry, signer: &signer, replaces });
-    let publish = |layer: &_| publication.publish(layer, trace.as_ref().map(|trace| trace.of_layer(layer)));
+    let publish = |layer: &_| publication.publish(layer, trace.as_ref().map(|it| trace::of_layer(it, layer)));
     let code = each_layer(&image.layers, publish);
     if image.root != image.manifest {
         eprintln!("This covers only {}. Repeat it with --platform for any other platform.", named.platform);

@@ -28,8 +28,6 @@ impl Registry {
 }
 
 impl Source for Registry {
-    const READ_WHOLE: &str = "digest and diff id are correct";
-
     fn range(&self, layer: &LayerRef, blob: Sha256Digest, range: ByteRange) -> io::Result<Vec<u8>> {
         let blob = LayerRef { digest: blob, ..layer.clone() };
         self.runtime.block_on(self.origin.read_part(&blob, range)).map_err(io::Error::other)

@@ -17,9 +17,6 @@ const REQUEST_BYTES: u64 = 8 << 20;
 
 /// A place that has layers.
 pub trait Source {
-    /// The verdict on a layer that was read to its end.
-    const READ_WHOLE: &str;
-
     /// A part of the layer's blob, or of one that its metadata names.
     fn range(&self, layer: &LayerRef, blob: Sha256Digest, range: ByteRange) -> io::Result<Vec<u8>>;
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_command::output::Output;
 use d7y_command::table::{Table, amount, short};
 use d7y_image::{LayerIndex, TOC_ELSEWHERE, layer_tree};
-use d7y_origin::image::{ImageName, Platform};
+use d7y_origin::image::{Image, ImageName, Platform};
 use d7y_types::{Format, LayerRef, Sha256Digest};
 use serde_json::json;
 
@@ -48,14 +48,9 @@ fn subject(text: &str) -> Result<Subject> {
     })
 }
 
-#[derive(Clone, Copy, Debug)]
-pub enum View {
-    Formats(Output),
-    Files,
-    Verdicts,
-}
-
-struct Shown {
+/// The layers that a command is about, and their source.
+pub struct Shown {
+    source: Box<dyn Source>,
     name: String,
     /// A file has none.
     manifest: Option<Sha256Digest>,
@@ -63,39 +58,33 @@ struct Shown {
 }
 
 impl Viewed {
-    pub fn show(&self, view: View) -> Result<ExitCode> {
+    pub fn open(&self) -> Result<Shown> {
         let Subject { text, image } = &self.subject;
         let Some(name) = image else {
             let (file, layer) = LayerFile::open(Path::new(text))?;
-            return view.of(&file, &Shown { name: text.clone(), manifest: None, layers: vec![layer] });
+            return Ok(Shown {
+                source: Box::new(file),
+                name: text.clone(),
+                manifest: None,
+                layers: vec![layer],
+            });
         };
-        let (registry, shown) = self.in_registry(name).map_err(|error| match Path::new(text).is_file() {
+        self.in_registry(name).map_err(|error| match Path::new(text).is_file() {
             true => error
                 .context(format!("the argument was treated as an image name; for the file, write ./{text}")),
             false => error,
-        })?;
-        view.of(&registry, &shown)
+        })
     }
 
-    fn in_registry(&self, name: &ImageName) -> Result<(Registry, Shown)> {
+    fn in_registry(&self, name: &ImageName) -> Result<Shown> {
         let registry = Registry::new(self.peer.config()?.origins())?;
         let image = registry.image(name, &self.platform)?;
-        let image = if self.soci { image.with_soci() } else { image };
-        Ok((registry, Shown { name: name.to_string(), manifest: Some(image.manifest), layers: image.layers }))
+        let Image { manifest, layers, .. } = if self.soci { image.with_soci() } else { image };
+        Ok(Shown { source: Box::new(registry), name: name.to_string(), manifest: Some(manifest), layers })
     }
 }
 
-impl View {
-    fn of(self, source: &impl Source, shown: &Shown) -> Result<ExitCode> {
-        match self {
-            Self::Formats(output) => inspect(source, shown, output),
-            Self::Files => tree(source, shown),
-            Self::Verdicts => Ok(each_layer(&shown.layers, |layer| check_layer(source, layer))),
-        }
-    }
-}
-
-fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCode> {
+pub fn inspect(shown @ Shown { source, .. }: &Shown, output: Output) -> Result<ExitCode> {
     let (mut table, mut layers) =
         (Table::new(["LAYER", "TASK", "FORMAT", "SIZE", "CHUNKS", "PREFETCH", "READ"]), Vec::new());
     for layer in &shown.layers {
@@ -106,12 +95,11 @@ fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCo
                 None => (None, format!("downloaded in full, once per cluster: {why}")),
             },
         };
-        let stored =
-            |chunk: &u32| index.as_ref().map_or(0, |index| index.spans.places[*chunk as usize].range.length);
-        let chunks = index.as_ref().map(|index| index.chunks.len() as u32);
+        let chunks = index.as_ref().map(|index| index.chunks.len());
         let prefetch = index.as_ref().map_or(0, prefetch_bytes);
-        let elsewhere = chunks.filter(|_| layer.format == Format::NydusBootstrap).unwrap_or(0);
-        let size = layer.size + (0..elsewhere).map(|chunk| stored(&chunk)).sum::<u64>();
+        let bootstrap = index.iter().filter(|_| layer.format == Format::NydusBootstrap);
+        let elsewhere = bootstrap.flat_map(|index| &index.spans.places[..index.chunks.len()]);
+        let size = layer.size + elsewhere.map(|span| span.range.length).sum::<u64>();
         let (digest, format) = (layer.digest.to_string(), layer.format.to_string());
         // A task has its registry's name in it.
         let task = shown.manifest.map(|_| layer.task().to_string());
@@ -137,19 +125,14 @@ fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCo
 
 /// The bytes of the registry that hold the chunks of the layer's trace and prefetch list.
 fn prefetch_bytes(index: &LayerIndex) -> u64 {
-    let units = index
-        .trace
-        .chunks
-        .iter()
-        .chain(&index.spans.prefetch)
-        .map(|chunk| (index.spans.unit_of(*chunk), *chunk));
-    let units: BTreeMap<u32, u32> = units.collect();
+    let chunks = index.trace.chunks.iter().chain(&index.spans.prefetch);
+    let units: BTreeMap<u32, u32> = chunks.map(|chunk| (index.spans.unit_of(*chunk), *chunk)).collect();
     units.values().map(|chunk| index.spans.places[*chunk as usize].range.length).sum()
 }
 
-fn tree(source: &impl Source, shown: &Shown) -> Result<ExitCode> {
+pub fn tree(Shown { source, layers, .. }: &Shown) -> Result<ExitCode> {
     let mut out = io::BufWriter::new(io::stdout());
-    for layer in &shown.layers {
+    for layer in layers {
         let index = source.metadata(layer)?.or_else(|_| source.read_whole(layer, None))?;
         write!(out, "# {} ({})\n{}", layer.digest, layer.format, Listing::of(&index, None)?)?;
     }
@@ -170,10 +153,14 @@ pub fn each_layer(layers: &[LayerRef], work: impl Fn(&LayerRef) -> Result<String
     code
 }
 
-fn check_layer(source: &impl Source, layer: &LayerRef) -> Result<String> {
+pub fn check(shown: &Shown) -> ExitCode {
+    each_layer(&shown.layers, |layer| check_layer(shown, layer))
+}
+
+fn check_layer(shown @ Shown { source, .. }: &Shown, layer: &LayerRef) -> Result<String> {
     let index = match source.metadata(layer)? {
         Ok(index) => index,
-        Err(why) => return check_whole(source, layer, &why),
+        Err(why) => return check_whole(shown, layer, &why),
     };
     let chunks = format!("{} chunks match their digests", index.chunks.len());
     if !layer.format.has_toc() {
@@ -197,8 +184,12 @@ fn check_layer(source: &impl Source, layer: &LayerRef) -> Result<String> {
 }
 
 /// Of a layer that is not read by metadata of its own, for this reason.
-fn check_whole<S: Source>(source: &S, layer: &LayerRef, why: &str) -> Result<String> {
-    let (read, verdict) = (source.read_whole(layer, None)?, S::READ_WHOLE);
+fn check_whole(Shown { source, manifest, .. }: &Shown, layer: &LayerRef, why: &str) -> Result<String> {
+    let read = source.read_whole(layer, None)?;
+    let verdict = match manifest {
+        Some(_) => "digest and diff id are correct",
+        None => "readable; the digest was not verified, because there is no manifest",
+    };
     if layer.format.has_toc() {
         // Another runtime may believe a table that d7y passes over. SOCI leaves layers out.
         let has_none = why == TOC_ELSEWHERE || matches!(layer.format, Format::Soci { .. });

@@ -1,6 +1,5 @@
 //! Files to preheat. They are listed here, and only URLs that open one file each go to the cluster.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -28,7 +27,7 @@ pub struct File {
 pub struct Listing {
     pub files: Vec<File>,
     /// The client that has asked their origin.
-    pub origin: Rc<Origin>,
+    pub origin: Origin,
     /// Their commit, digest or number, in words.
     pub version: String,
 }
@@ -85,7 +84,7 @@ pub async fn of(url: &str, choice: &Choice) -> Result<Listing> {
     if files.len() < listed.len() {
         version = format!("{version}, without {} skipped file(s)", listed.len() - files.len());
     }
-    Ok(Listing { files, origin: Rc::new(origin), version: version.trim_start_matches(", ").to_owned() })
+    Ok(Listing { files, origin, version: version.trim_start_matches(", ").to_owned() })
 }
 
 /// Without a login and a query, which may open the file.

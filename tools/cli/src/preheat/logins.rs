@@ -13,7 +13,6 @@ use futures_util::future::join_all;
 
 use super::args::Args;
 use super::files;
-use super::manifests::secrets::PullSecret;
 use crate::manager::Api;
 use crate::source;
 
@@ -30,11 +29,11 @@ const FLAG: &str = "--username";
 pub struct Logins(BTreeMap<String, Login>);
 
 /// A login that may open the images that `key` matches.
-struct Candidate {
-    key: String,
-    login: Login,
+pub struct Candidate {
+    pub key: String,
+    pub login: Login,
     /// The flag, file or Secret that it comes from.
-    source: String,
+    pub source: String,
 }
 
 /// The registry's answer to a request for an image's manifest.
@@ -53,7 +52,7 @@ impl Logins {
         api: &Api,
         args: &Args,
         names: &[&str],
-        secrets: Vec<PullSecret>,
+        secrets: Vec<Candidate>,
         password: Option<&str>,
     ) -> Result<Self> {
         let names = names.iter().copied().filter(|name| !files::are_meant(name));
@@ -64,11 +63,8 @@ impl Logins {
         if let Some((user, password)) = args.username.clone().zip(password.map(str::to_owned))
             && let Some(key) = registry_of_flag(args.registry.as_deref(), &registries)?
         {
-            candidates.push(Candidate {
-                key,
-                login: Login::Password { user, password },
-                source: FLAG.to_owned(),
-            });
+            let login = Login::Password { user, password };
+            candidates.push(Candidate { key, login, source: FLAG.to_owned() });
         }
         for key in registries {
             match origin.configured_login(&key).await {
@@ -77,9 +73,7 @@ impl Logins {
                 Err(error) => eprintln!("d7y: cannot read your Docker login for {key}: {error}"),
             }
         }
-        for PullSecret { name, key, login } in secrets {
-            candidates.push(Candidate { key, login, source: format!("the pull secret {name}") });
-        }
+        candidates.extend(secrets);
         candidates.retain(|it| user_and_password(&it.login).is_some());
         if !api.is_protected() {
             for Candidate { source, .. } in candidates.extract_if(.., |it| it.source != FLAG) {

@@ -4,7 +4,7 @@
 //! `selectors` and `needs` say on which nodes a pod may run, and `unknown` finds the rules that they cannot evaluate. `models` reads its
 //! model volumes, and `secrets` its pull secrets. [`find`] collects the results.
 
-mod documents;
+pub mod documents;
 pub mod inputs;
 mod kserve;
 mod models;
@@ -16,8 +16,6 @@ mod selectors;
 mod tests;
 mod unknown;
 mod yaml;
-
-use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use d7y_command::files::Choice;
@@ -93,15 +91,7 @@ impl Found {
         }
         for pod in pods {
             match pod {
-                Pod::Spec { spec, is_built_in } => {
-                    let contents = self.contents(used_by, spec, is_built_in, choice);
-                    self.add_pod(
-                        document,
-                        spec,
-                        unknown::rules(&document.object, spec, is_built_in),
-                        contents,
-                    )?;
-                }
+                Pod::Spec { spec, is_built_in } => self.add_pod(document, spec, is_built_in, choice)?,
                 Pod::Skipped(why) => self.skip(used_by, why, false),
                 Pod::Invalid(why) => self.skip(used_by, why, true),
             }
@@ -113,17 +103,14 @@ impl Found {
         &mut self,
         document: &Document,
         spec: &Value,
-        mut unknown: BTreeSet<String>,
-        contents: Vec<Content>,
+        is_built_in: bool,
+        choice: &Choice,
     ) -> Result<()> {
         let (used_by, name) = (&pods::name_of(document), &spec["runtimeClassName"]);
-        let class = self
-            .classes
-            .iter()
-            .find(|it| name.is_string() && it["metadata"]["name"] == *name)
-            .cloned()
-            .unwrap_or_default();
-        match (selectors::of(spec, &class), needs::of(spec, &class, document.object["kind"] == "DaemonSet")) {
+        let contents = self.contents(used_by, spec, is_built_in, choice);
+        let class = self.classes.iter().find(|it| name.is_string() && it["metadata"]["name"] == *name);
+        let class = class.unwrap_or(&Value::Null);
+        match (selectors::of(spec, class), needs::of(spec, class, document.object["kind"] == "DaemonSet")) {
             (Some(selectors), _) if selectors.is_empty() => {
                 self.skip(used_by, "its pods run on Windows".to_owned(), false)
             }
@@ -133,21 +120,20 @@ impl Found {
             (_, Err(why)) => self.skip(used_by, why, true),
             (Some(selectors), Ok(pod)) => {
                 self.secrets.add_pod(&document.object, spec);
+                let mut unknown = unknown::rules(&document.object, spec, is_built_in);
                 unknown.extend(
                     (pod["has_runtime_class"] == true).then(|| format!("RuntimeClass {}", pods::shown(name))),
                 );
                 let selector = Vec::from_iter(selectors).join(" || ");
                 for (part, named) in contents {
-                    let (selector, pod, users) =
-                        (selector.clone(), Some(pod.clone()), vec![used_by.to_owned()]);
                     match named {
                         Ok((name, choice)) => self.add(Wanted {
                             name,
                             choice,
-                            selector,
-                            pod,
+                            selector: selector.clone(),
+                            pod: Some(pod.clone()),
                             unknown: unknown.clone(),
-                            used_by: users,
+                            used_by: vec![used_by.to_owned()],
                         })?,
                         Err(why) => self.skip(used_by, format!("{part}: {why}"), true),
                     }

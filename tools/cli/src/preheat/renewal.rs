@@ -1,7 +1,5 @@
 //! The signed URLs of one job's files. Only this command has the credentials to sign new ones.
 
-use std::rc::Rc;
-
 use d7y_origin::{FileAccess, Origin, OriginError};
 use d7y_types::FileRef;
 
@@ -9,15 +7,11 @@ use super::files::File;
 use super::job::Job;
 
 pub struct Renewal {
-    files: Vec<File>,
-    origin: Rc<Origin>,
+    pub files: Vec<File>,
+    pub origin: Origin,
 }
 
 impl Renewal {
-    pub fn new(files: Vec<File>, origin: &Rc<Origin>) -> Self {
-        Self { files, origin: origin.clone() }
-    }
-
     /// The files with their newest URLs.
     pub fn references(&self) -> Vec<FileRef> {
         self.files

@@ -169,7 +169,8 @@ async fn jobs_for(args: &Args, wanted: &Wanted, logins: &Logins) -> Result<Vec<P
         let name = if jobs > 1 { format!("{source}#{number}") } else { source.clone() };
         let mut body = body(args, wanted, &name, None);
         body["args"]["type"] = json!("file");
-        let renewal = Renewal::new(files.by_ref().take(files::PER_JOB).collect(), &origin);
+        let renewal =
+            Renewal { files: files.by_ref().take(files::PER_JOB).collect(), origin: origin.clone() };
         let label = Label { source: source.clone(), version: version.clone(), ..label(&name) };
         Planned { label, body, renewal: Some(renewal) }
     };

@@ -12,7 +12,7 @@ use super::files::{self, shown};
 use super::job::text;
 use super::logins::Logins;
 use super::manifests;
-use super::manifests::inputs::Input;
+use super::manifests::documents::Document;
 use super::manifests::secrets::PullSecrets;
 use super::resources::Resources;
 use crate::manager::Api;
@@ -44,13 +44,13 @@ pub struct Wishlist {
     /// The number of other things in them that are not preheated.
     pub skipped: usize,
     /// The manifests, until [`Self::complete`] has searched them.
-    input: Input,
+    documents: Vec<Document>,
     secrets: PullSecrets,
 }
 
 impl Wishlist {
     pub async fn read(args: &Args, names: &[String]) -> Result<Self> {
-        let (selector, mut list) = (args.selector.clone().unwrap_or_default(), Self::default());
+        let mut list = Self::default();
         for name in names {
             ensure!(
                 TreeProtocol::of(name).is_none(),
@@ -61,11 +61,10 @@ impl Wishlist {
                 !args.has_manifests() || !manifests::inputs::is_manifest(name.as_ref()),
                 "{name} is a file, and not an image; give each file its own -f, or name their directory"
             );
-            let (name, choice, selector) = (name.clone(), args.choice.clone(), selector.clone());
             list.wanted.push(Wanted {
-                name,
-                choice,
-                selector,
+                name: name.clone(),
+                choice: args.choice.clone(),
+                selector: args.selector.clone().unwrap_or_default(),
                 pod: None,
                 unknown: BTreeSet::new(),
                 used_by: Vec::new(),
@@ -75,7 +74,7 @@ impl Wishlist {
             if !list.wanted.iter().any(Wanted::is_files) {
                 args.refuse_flags_for_files()?;
             }
-            list.input = manifests::inputs::read(args).await?;
+            list.documents = manifests::inputs::read(args, &mut list.skipped).await?;
         }
         Ok(list)
     }
@@ -87,7 +86,7 @@ impl Wishlist {
         }
         let settings = api.get("/api/v1/preheat-settings").await?;
         if args.has_manifests() {
-            let documents = std::mem::take(&mut self.input.documents);
+            let documents = std::mem::take(&mut self.documents);
             let found = manifests::find(documents, &settings["runtime_classes"], &args.choice, &args.skip)?;
             let pods = Vec::from_iter(found.items.iter().filter_map(|it| it.pod.as_ref()));
             let resources = Resources::ask(api, args, &settings, &pods).await?;
@@ -135,12 +134,8 @@ impl Wishlist {
             let selector = if selector.is_empty() { ANY_NODE.to_owned() } else { selector };
             if let Some(pod) = &mut pod {
                 pod["allow_no_nodes"] = args.allow_no_nodes.into();
-                unknown.extend(
-                    resources
-                        .take_unknown(pod)
-                        .into_iter()
-                        .map(|it| format!("request for {}", it.escape_debug())),
-                );
+                let requests = resources.take_unknown(pod);
+                unknown.extend(requests.iter().map(|it| format!("request for {}", it.escape_debug())));
             }
             unknown.retain(|_| only.is_empty() && !args.scope().contains("seed"));
             let wanted = Wanted { name, choice, selector, pod, unknown, used_by };
@@ -153,7 +148,7 @@ impl Wishlist {
                 found.opaque.join(", ")
             );
         }
-        (self.secrets, self.skipped) = (found.secrets, self.input.skipped);
+        self.secrets = found.secrets;
         for part in found.unusable {
             let verb = if part.leaves_cold { "cannot preheat" } else { "skipping" };
             eprintln!("d7y: {verb} a part of {}: {}", part.used_by, part.why);

@@ -109,19 +109,7 @@ impl Call {
             at.api()
         };
         let error = match async { self.ask(&api?, matches).await }.await {
-            // Programs that read it through a pipe expect YAML.
-            Ok(answer)
-                if (self.noun, self.verb) == ("live", "overview") && std::io::stdout().is_terminal() =>
-            {
-                return output.print(&answer, &show::overview(&answer)).map(|()| ExitCode::SUCCESS);
-            }
-            Ok(Value::Array(gone)) if self.method == "delete" && matches!(output, Form::Text) => {
-                return show::print_deleted(&gone);
-            }
-            Ok(answer) if self.verb == "test" && answer["result"] != "accepted" => {
-                return show::print(&answer, output, &[]).map(|_| ExitCode::FAILURE);
-            }
-            Ok(answer) => return show::print(&answer, output, &self.columns()),
+            Ok(answer) => return self.print(&answer, output),
             Err(error) => error,
         };
         let code = match error.downcast_ref().map(|Refused { status, .. }| *status) {
@@ -132,6 +120,21 @@ impl Call {
         };
         eprintln!("d7y: {error:#}");
         Ok(ExitCode::from(code))
+    }
+
+    fn print(self, answer: &Value, output: Form) -> Result<ExitCode> {
+        match answer {
+            // Programs that read it through a pipe expect YAML.
+            _ if (self.noun, self.verb) == ("live", "overview") && std::io::stdout().is_terminal() => {
+                output.print(answer, &show::overview(answer))?
+            }
+            Value::Array(gone) if self.method == "delete" && output == Form::Text => {
+                show::print_deleted(gone)
+            }
+            _ => show::print(answer, output, &self.columns())?,
+        }
+        let has_failed = self.verb == "test" && answer["result"] != "accepted";
+        Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 
     fn all() -> impl Iterator<Item = Self> {

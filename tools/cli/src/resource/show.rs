@@ -1,7 +1,5 @@
 //! The manager's answers: lists as tables, all else in YAML.
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use d7y_command::output::Form;
 use d7y_command::table::{aligned, amount};
@@ -19,24 +17,20 @@ pub fn in_api<'a>(column: &str, given: &'a str) -> &'a str {
 }
 
 /// Nothing for an empty answer.
-pub fn print(answer: &Value, form: Form, columns: &[&str]) -> Result<ExitCode> {
+pub fn print(answer: &Value, form: Form, columns: &[&str]) -> Result<()> {
     match (form, answer) {
-        (_, Value::Null) => {}
-        (Form::Text, Value::Array(rows)) if !columns.is_empty() => {
-            form.print(answer, &table(rows, columns))?
-        }
-        (Form::Text, _) => Form::Yaml.print(answer, "")?,
-        _ => form.print(answer, "")?,
+        (_, Value::Null) => Ok(()),
+        (Form::Text, Value::Array(rows)) if !columns.is_empty() => form.print(answer, &table(rows, columns)),
+        (Form::Text, _) => Form::Yaml.print(answer, ""),
+        _ => form.print(answer, ""),
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Lists the records that a deletion has taken with it, if there are any.
-pub fn print_deleted(gone: &[Value]) -> Result<ExitCode> {
+pub fn print_deleted(gone: &[Value]) {
     if !gone.is_empty() {
-        Form::Text.print(&json!(gone), &format!("Also deleted:\n{}", table(gone, &["kind", "name"])))?;
+        print!("Also deleted:\n{}", table(gone, &["kind", "name"]));
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// `d7y live overview`: a row for each cluster, and then the problems.

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_command::http;
 use d7y_command::output::Output;
 use d7y_installer::doctor::settings::Settings;
-use d7y_installer::doctor::{DEFAULT_PEER, WriteProbe};
+use d7y_installer::doctor::{DEFAULT_PEER, DEFAULT_SNAPSHOTTER, WriteProbe};
 use d7y_peer::status::StatusView;
 use d7y_snapshotter::report::images::ImageView;
 use d7y_snapshotter::report::left::LeftView;
@@ -59,7 +59,7 @@ struct CommonArgs {
     #[arg(long, value_name = "PATH", default_value = DEFAULT_PEER)]
     peer: PathBuf,
     /// The snapshotter's configuration file
-    #[arg(long, value_name = "PATH", default_value = "/etc/d7y/snapshotter.yaml")]
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_SNAPSHOTTER)]
     snapshotter: PathBuf,
 }
 
@@ -87,7 +87,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     }
     let node = Node::look(&places, &mut WriteProbe::default()).await;
     output.print(&node, &node.text())?;
-    Ok(if node.is_whole() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if node.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Ends when the reader closes standard output.
@@ -114,7 +114,6 @@ async fn watch(places: &Places, output: Output) -> Result<ExitCode> {
 pub async fn image(ImageArgs { image, common }: &ImageArgs) -> Result<ExitCode> {
     let places = common.places()?;
     let peer: StatusView = ask(PEER, places.peer, "/status").await?;
-    // An older snapshotter does not know.
     let left: Vec<LeftView> = places.ask_snapshotter("/left").await.unwrap_or_default();
     let (images, mut names): (Vec<ImageView>, _) =
         (places.ask_snapshotter("/images").await?, Names::default());
@@ -130,7 +129,7 @@ pub async fn image(ImageArgs { image, common }: &ImageArgs) -> Result<ExitCode> 
     common.output.print(&status, &status.text()).map(|()| ExitCode::SUCCESS)
 }
 
-/// What was left to containerd of an image; of the last one without a name. Nothing where an older snapshotter does not know.
+/// What was left to containerd of an image; of the last one without a name.
 pub async fn left_at(snapshotter: SocketAddr, name: Option<&str>, names: &Names) -> Vec<LeftView> {
     let all: Vec<LeftView> = ask(SNAPSHOTTER, snapshotter, "/left").await.unwrap_or_default();
     match name.map(str::to_owned).or_else(|| all.first().map(|last| last.reference.clone())) {

@@ -74,18 +74,15 @@ impl Node {
             _ => None,
         };
         let uninstall_pending = places.are_installed && installed::is_uninstalling();
-        let volumes = match places.snapshotter.filter(|_| images.is_some()) {
-            Some(snapshotter) => volumes::at(snapshotter).await,
-            None => Vec::new(),
+        let volumes = if images.is_some() {
+            places.ask_snapshotter("/volumes").await.unwrap_or_default()
+        } else {
+            Vec::new()
         };
         let alarm = if peer.is_some() { store_alarm(places.peer).await } else { None };
         let disk_problem = probe.problem(&places.store).await.or(alarm);
         let disk_problem = disk_problem.or_else(|| speed_problem(&peer.as_ref()?.store.disk));
         Self { peer, images, volumes, events, faults, disk_problem, uninstall_pending }
-    }
-
-    pub fn is_whole(&self) -> bool {
-        self.faults.is_empty()
     }
 
     pub fn text(&self) -> String {
@@ -102,7 +99,9 @@ impl Node {
         self.faults.iter().for_each(|fault| text.push_str(&format!("not reachable: {fault}\n")));
         match &self.images {
             Some(images) => text.push_str(&format!("\n{}", image_table(images))),
-            None if self.is_whole() => text.push_str("\nno lazy images: this host has no snapshotter\n"),
+            None if self.faults.is_empty() => {
+                text.push_str("\nno lazy images: this host has no snapshotter\n")
+            }
             None => {}
         }
         text.push_str(&volumes::table(&self.volumes));

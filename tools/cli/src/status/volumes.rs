@@ -1,15 +1,8 @@
 //! The model volumes of this node's pods, for `d7y status` and `d7y why`.
 
-use std::net::SocketAddr;
-
 use d7y_command::table::{amount, counted, left_aligned, percent};
 use d7y_snapshotter::volumes::VolumeView;
 use d7y_volume::Progress;
-
-/// An older snapshotter has none.
-pub async fn at(snapshotter: SocketAddr) -> Vec<VolumeView> {
-    super::ask(super::SNAPSHOTTER, snapshotter, "/volumes").await.unwrap_or_default()
-}
 
 /// Empty if there are none.
 pub fn table(volumes: &[VolumeView]) -> String {

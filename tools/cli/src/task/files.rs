@@ -1,12 +1,14 @@
 //! `d7y task import|export`.
 
 use std::fs::File;
+use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use d7y_command::table::amount;
+use d7y_image::Hashed;
 use d7y_peer_client::LocalClient;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::locate_task::Name;
@@ -22,6 +24,8 @@ const LEAST_BYTES_PER_SECOND: u64 = 4 << 20;
 /// A seed that has nothing of the file for so long has died, or has no room.
 const BEGUN_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Files in /proc/sys refuse a read of several MiB.
+const READ_BYTES: usize = 256 << 10;
 
 #[derive(clap::Args, Debug)]
 pub struct ImportArgs {
@@ -86,8 +90,10 @@ fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
         path.metadata()?.is_file(),
         "the path is not a regular file; pack a directory with tar, or use `d7y cache push`"
     );
-    let file = File::open(path)?;
-    get::digest_to_end(&file).map(|(digest, bytes)| (file, digest, bytes)).map_err(Into::into)
+    let (file, mut hashed) = (File::open(path)?, Hashed::new(io::sink()));
+    // Some file systems state another size than a file gives.
+    let bytes = io::copy(&mut BufReader::with_capacity(READ_BYTES, &file), &mut hashed)?;
+    Ok((file, hashed.digest(), bytes))
 }
 
 /// Those of the seeds that were asked that have all of the file, once all do, none of the others has been at it for a while, or the time is over.

@@ -16,13 +16,6 @@ use serde_json::{Value, json};
 use super::{ANSWER_WITHIN, lacks, means, whole_digest};
 use crate::node_peer;
 
-/// All that is known of a task.
-enum Stat<'a> {
-    /// With its holders, or the reason why they are not known.
-    Here(&'a Task, Result<Whereabouts, String>),
-    Elsewhere(Whereabouts),
-}
-
 /// A line of `d7y task ls`.
 struct Row<'a> {
     task: &'a Task,
@@ -70,37 +63,38 @@ impl Row<'_> {
 
     /// The columns SIZE and HERE.
     fn progress(&self) -> [String; 2] {
-        match self.download {
-            None => [amount(self.task.bytes), here(self.task)],
-            Some(_) if self.is_stored => {
-                [amount(self.task.bytes), format!("{}, downloading", here(self.task))]
+        let (size, here) = match self.download.filter(|_| !self.is_stored) {
+            None => (amount(self.task.bytes), here(self.task)),
+            Some(&Download { done_bytes, total_bytes: 0, .. }) => ("-".into(), amount(done_bytes)),
+            Some(&Download { done_bytes, total_bytes, .. }) => {
+                (amount(total_bytes), percent(done_bytes as f64 / total_bytes as f64))
             }
-            Some(Download { done_bytes, total_bytes: 0, .. }) => {
-                ["-".into(), format!("{}, downloading", amount(*done_bytes))]
-            }
-            Some(Download { done_bytes, total_bytes, .. }) => [
-                amount(*total_bytes),
-                format!("{}, downloading", percent(*done_bytes as f64 / *total_bytes as f64)),
-            ],
-        }
+        };
+        [size, if self.download.is_some() { here + ", downloading" } else { here }]
     }
 }
 
 pub async fn stat(client: &LocalClient, names: &[String], output: Output) -> Result<()> {
-    let (all, mut stats) = (client.tasks(ANSWER_WITHIN).await?, Vec::new());
+    let (all, mut texts, mut values) = (client.tasks(ANSWER_WITHIN).await?, Vec::new(), Vec::new());
+    let mut found = Ok(Whereabouts::default());
     for task in all.iter().filter(|task| names.iter().any(|name| means(name, task))) {
-        let holders = match stats.last() {
-            // A scheduler that says nothing is waited for once.
-            Some(Stat::Here(_, Err(problem))) => Err(String::clone(problem)),
-            _ => locate(client, Name::Id(task.id.clone())).await,
-        };
-        stats.push(Stat::Here(task, holders));
+        // A scheduler that says nothing is waited for once.
+        if found.is_ok() {
+            found = locate(client, Name::Id(task.id.clone())).await;
+        }
+        let holders = found.as_ref().map_or_else(|problem| format!("not known: {problem}"), holders);
+        texts.push(lines(details(task).into_iter().chain([("holders", holders)])));
+        let mut value = task_json(task);
+        value["holders"] = found.as_ref().map_or(Value::Null, holders_json);
+        values.push(value);
     }
     for name in names.iter().filter(|name| !all.iter().any(|task| means(name, task))) {
-        stats.push(Stat::Elsewhere(elsewhere(client, name).await?));
+        let found = elsewhere(client, name).await?;
+        let id = digest_from_wire(&found.task).map(|id| id.to_string()).unwrap_or_default();
+        values.push(json!({"id": id, "piecesPresent": 0, "holders": holders_json(&found)}));
+        texts.push(lines([("id", id), ("here", "nothing".into()), ("holders", holders(&found))]));
     }
-    let texts: Vec<_> = stats.iter().map(Stat::text).collect();
-    output.print(&Vec::from_iter(stats.iter().map(Stat::json)), &texts.join("\n"))
+    output.print(&values, &texts.join("\n"))
 }
 
 pub async fn locate(client: &LocalClient, name: Name) -> Result<Whereabouts, String> {
@@ -128,39 +122,14 @@ async fn elsewhere(client: &LocalClient, name: &str) -> Result<Whereabouts> {
     bail!("this node has no such task, and the scheduler knows of no peer that has it")
 }
 
-impl Stat<'_> {
-    fn text(&self) -> String {
-        let lines = match self {
-            Self::Here(task, found) => {
-                let holders = found.as_ref().map_or_else(|problem| format!("not known: {problem}"), holders);
-                details(task).into_iter().chain([("holders", holders)]).collect()
-            }
-            Self::Elsewhere(found) => {
-                vec![("id", id(found)), ("here", "nothing".into()), ("holders", holders(found))]
-            }
-        };
-        lines
-            .iter()
-            .filter(|(_, text)| !text.is_empty())
-            .map(|(name, text)| format!("{name:8} {text}\n"))
-            .collect()
-    }
-
-    fn json(&self) -> Value {
-        let (mut json, found) = match self {
-            Self::Here(task, found) => (task_json(task), found.as_ref().ok()),
-            Self::Elsewhere(found) => (json!({"id": id(found), "piecesPresent": 0}), Some(found)),
-        };
-        let peer = |it: &TaskHolder| json!({"name": it.peer_id, "seed": it.is_seed, "whole": it.is_whole});
-        json["holders"] = found.map_or(Value::Null, |found| {
-            json!({"whole": found.whole, "partial": found.partial, "peers": Vec::from_iter(found.holders.iter().map(peer))})
-        });
-        json
-    }
+fn lines(fields: impl IntoIterator<Item = (&'static str, String)>) -> String {
+    let known = fields.into_iter().filter(|(_, text)| !text.is_empty());
+    known.map(|(name, text)| format!("{name:8} {text}\n")).collect()
 }
 
-fn id(found: &Whereabouts) -> String {
-    digest_from_wire(&found.task).map(|id| id.to_string()).unwrap_or_default()
+fn holders_json(found: &Whereabouts) -> Value {
+    let peer = |it: &TaskHolder| json!({"name": it.peer_id, "seed": it.is_seed, "whole": it.is_whole});
+    json!({"whole": found.whole, "partial": found.partial, "peers": Vec::from_iter(found.holders.iter().map(peer))})
 }
 
 fn holders(found: &Whereabouts) -> String {

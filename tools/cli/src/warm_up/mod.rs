@@ -72,71 +72,57 @@ async fn warm_up(peer: &NodePeer) -> Result<()> {
     ensure!(config.manager.is_set(), "the peer has no manager.address");
     let asking = config.asking(&config.identity(&config.name()?)?);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut attempt = Attempt { number: since.as_micros() as u64, asking, said: HashMap::new() };
+    // The last sentence about each image. It is said once, until there is something else to say.
+    let mut said = HashMap::new();
+    let mut say = |about: &str, sentence: &str| {
+        if said.insert(about.to_owned(), sentence.to_owned()).as_deref() != Some(sentence) {
+            eprintln!("d7y: {about}: {sentence}");
+        }
+    };
     loop {
-        match attempt.follow().await {
+        match follow(&asking, since.as_micros() as u64, &mut say).await {
             Ok(outcome) => return outcome,
-            Err(why) => attempt.say("the manager", &format!("{why:#}; still trying")),
+            Err(why) => say("the manager", &format!("{why:#}; still trying")),
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
 }
 
-struct Attempt {
-    number: u64,
-    asking: Asking,
-    /// The last sentence about each image.
-    said: HashMap<String, String>,
-}
-
-impl Attempt {
-    /// The outcome, unless the manager is lost before it.
-    async fn follow(&mut self) -> Result<Result<()>> {
-        let Asking { config, identity, .. } = &self.asking;
-        let request = WarmUpRequest {
-            cluster: d7y_manager_client::ask(&self.asking).await.map_err(|why| anyhow!("{why}"))?.cluster,
-            peer_id: identity.name().to_string(),
-            platform: Platform::own().to_string(),
-            attempt: self.number,
+/// The outcome, unless the manager is lost before it.
+async fn follow(asking: &Asking, attempt: u64, mut say: impl FnMut(&str, &str)) -> Result<Result<()>> {
+    let Asking { config, identity, .. } = asking;
+    let request = WarmUpRequest {
+        cluster: d7y_manager_client::ask(asking).await.map_err(|why| anyhow!("{why}"))?.cluster,
+        peer_id: identity.name().to_string(),
+        platform: Platform::own().to_string(),
+        attempt,
+    };
+    let channel = d7y_manager_client::connect(&config.address, identity).await;
+    let mut client = WarmUpsClient::new(channel.map_err(anyhow::Error::msg)?);
+    loop {
+        let images = match client.warm_up(request.clone()).await {
+            Ok(report) => report.into_inner().images,
+            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
+                return Ok(Err(anyhow!("the manager refused the request: {}", status.message())));
+            }
+            Err(status) => bail!("{}", status.message()),
         };
-        let channel = d7y_manager_client::connect(&config.address, identity).await;
-        let mut client = WarmUpsClient::new(channel.map_err(anyhow::Error::msg)?);
-        loop {
-            let images = match client.warm_up(request.clone()).await {
-                Ok(report) => report.into_inner().images,
-                Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
-                    return Ok(Err(anyhow!("the manager refused the request: {}", status.message())));
-                }
-                Err(status) => bail!("{}", status.message()),
+        for image in &images {
+            let word = match image.state() {
+                State::Pending => "pending",
+                State::Done => "done",
+                State::Failed => "failed",
             };
-            for image in &images {
-                let word = match image.state() {
-                    State::Pending => "pending",
-                    State::Done => "done",
-                    State::Failed => "failed",
-                };
-                self.say(&image.image, format!("{word}: {}", image.note).trim_end_matches([':', ' ']));
-            }
-            let count = |state| images.iter().filter(|image| image.state() == state).count();
-            match (count(State::Pending), count(State::Failed)) {
-                (0, 0) => {
-                    eprintln!(
-                        "d7y: this node has the {} image(s) of cluster {}",
-                        images.len(),
-                        request.cluster
-                    );
-                    return Ok(Ok(()));
-                }
-                (0, failed) => return Ok(Err(anyhow!("{failed} of {} images failed", images.len()))),
-                _ => tokio::time::sleep(ASK_EVERY).await,
-            }
+            say(&image.image, format!("{word}: {}", image.note).trim_end_matches([':', ' ']));
         }
-    }
-
-    /// Once, until there is something else to say.
-    fn say(&mut self, about: &str, sentence: &str) {
-        if self.said.insert(about.to_owned(), sentence.to_owned()).as_deref() != Some(sentence) {
-            eprintln!("d7y: {about}: {sentence}");
+        let count = |state| images.iter().filter(|image| image.state() == state).count();
+        match (count(State::Pending), count(State::Failed)) {
+            (0, 0) => {
+                eprintln!("d7y: this node has the {} image(s) of cluster {}", images.len(), request.cluster);
+                return Ok(Ok(()));
+            }
+            (0, failed) => return Ok(Err(anyhow!("{failed} of {} images failed", images.len()))),
+            _ => tokio::time::sleep(ASK_EVERY).await,
         }
     }
 }

@@ -13,6 +13,7 @@ use d7y_chassis::config::{self, DaemonArgs};
 use d7y_command::output::Output;
 use d7y_installer::doctor::DEFAULT_SNAPSHOTTER;
 use d7y_snapshotter::report::why::StartView;
+use d7y_snapshotter::volumes::VolumeView;
 
 use crate::image_name::Known;
 use crate::names::Names;
@@ -54,7 +55,8 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
         names =
             Names::ask(args.containerd.clone().or_else(|| configured().containerd.socket).as_deref()).await;
     }
-    let mut volumes = status::volumes::at(args.snapshotter).await;
+    let mut volumes: Vec<VolumeView> =
+        status::ask(status::SNAPSHOTTER, args.snapshotter, "/volumes").await.unwrap_or_default();
     let last_pod = starts.first().map(|last| names.of_container(own_key(last))).unwrap_or_default();
     volumes.retain(|volume| match &args.name {
         Some(name) => status::volumes::is_meant(volume, name),

@@ -17,16 +17,11 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// As for a file.
 const MAX_URL_BYTES: usize = 64 << 20;
 
-#[derive(Default)]
-pub struct Input {
-    pub documents: Vec<Document>,
-    /// The number of entries in its directories that were not read.
-    pub skipped: usize,
-}
-
+/// `skipped` counts the entries of directories that are not read.
+///
 /// Fails if an input has no document. A command that fails in a pipeline leaves an empty pipe or file, which other input must not hide.
-pub async fn read(args: &Args) -> Result<Input> {
-    let (mut documents, mut skipped) = (Vec::new(), 0);
+pub async fn read(args: &Args, skipped: &mut usize) -> Result<Vec<Document>> {
+    let mut documents = Vec::new();
     let mut add = |name: String, found: Vec<Document>| {
         ensure!(!found.is_empty(), "{name} has no manifests; check the command that produces them");
         documents.extend(found);
@@ -43,7 +38,7 @@ pub async fn read(args: &Args) -> Result<Input> {
         ensure!(!is_kustomized, "{} has a kustomization, which may replace images; use -k", input.display());
         let (is_recursive, mut found) = (args.subdirectories || args.choice.recursive, Vec::new());
         for path in expand(&input)? {
-            for file in files(&path, is_recursive, &mut skipped)? {
+            for file in files(&path, is_recursive, skipped)? {
                 found.extend(documents::parse(&typed::read(&file)?, &typed::name_of(&file))?);
             }
         }
@@ -59,7 +54,7 @@ pub async fn read(args: &Args) -> Result<Input> {
         ensure!(built.status.success(), "`kubectl kustomize {name}` failed");
         add(name.clone(), documents::parse(&built.stdout, &name)?)?;
     }
-    Ok(Input { documents, skipped })
+    Ok(documents)
 }
 
 pub fn is_manifest(file: &Path) -> bool {

@@ -52,8 +52,7 @@ pub fn name_of(Document { place, object }: &Document) -> String {
 
 pub fn find(object: &Value) -> Vec<Pod<'_>> {
     let (kind, mut pods) = (object["kind"].as_str().unwrap_or_default(), Vec::new());
-    let group = group_of(object["apiVersion"].as_str().unwrap_or_default());
-    let is_built_in = BUILT_IN_GROUPS.contains(&group) && WORKLOADS.contains(&kind);
+    let is_built_in = BUILT_IN_GROUPS.contains(&group_of(object)) && WORKLOADS.contains(&kind);
     if kind == "PersistentVolume" && object["spec"]["csi"]["driver"] == DRIVER {
         return vec![Pod::Invalid(format!(
             "the driver {DRIVER} has only inline volumes; put it in the pod's spec"
@@ -164,18 +163,17 @@ pub fn named_models(container: &Value) -> Vec<String> {
 
 /// True for an object whose operator may run pods that the input does not show.
 pub fn is_custom(object: &Value) -> bool {
-    let group = group_of(object["apiVersion"].as_str().unwrap_or_default());
+    let group = group_of(object);
     group.contains('.') && !group.ends_with(".k8s.io")
 }
 
 fn is_without_pods(object: &Value) -> bool {
-    let group = group_of(object["apiVersion"].as_str().unwrap_or_default());
     KINDS_WITHOUT_PODS.iter().any(|kind| object["kind"] == *kind)
-        || POLICY_GROUPS.iter().any(|policy| group.ends_with(policy))
+        || POLICY_GROUPS.iter().any(|policy| group_of(object).ends_with(policy))
 }
 
-fn group_of(api_version: &str) -> &str {
-    api_version.split_once('/').unwrap_or_default().0
+fn group_of(object: &Value) -> &str {
+    object["apiVersion"].as_str().unwrap_or_default().split_once('/').unwrap_or_default().0
 }
 
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {

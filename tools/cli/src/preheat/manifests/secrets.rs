@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::pods::{fields, items, text};
 use crate::manager::kubernetes::Proxy;
+use crate::preheat::logins::Candidate;
 
 #[derive(Default)]
 pub struct PullSecrets {
@@ -17,14 +18,6 @@ pub struct PullSecrets {
     pods: BTreeSet<(Option<String>, String, Vec<String>)>,
     /// The input's Secrets and service accounts.
     objects: Vec<Value>,
-}
-
-/// One entry of a Secret.
-pub struct PullSecret {
-    /// Such as `default/registry`.
-    pub name: String,
-    pub key: String,
-    pub login: Login,
 }
 
 impl PullSecrets {
@@ -41,7 +34,7 @@ impl PullSecrets {
     }
 
     /// `default` is the namespace of the objects that have none.
-    pub async fn read(&self, cluster: Option<&Proxy>, default: &str) -> Vec<PullSecret> {
+    pub async fn read(&self, cluster: Option<&Proxy>, default: &str) -> Vec<Candidate> {
         let get = async |kind: &str, namespace: &str, wanted: &str| -> Option<Value> {
             let own = self.objects.iter().find(|it| {
                 let is_here = name(&it["metadata"]["namespace"]).as_deref().unwrap_or(default) == namespace;
@@ -59,18 +52,15 @@ impl PullSecrets {
             secrets.extend(names.into_iter().map(|name| (namespace, name)));
         }
         for (namespace, secret) in secrets {
-            let name = format!("{namespace}/{secret}");
+            let source = format!("the pull secret {namespace}/{secret}");
             match get("Secret", namespace, &secret).await {
                 Some(secret) => entries.extend(fields(&logins_in(&secret)).filter_map(|(key, entry)| {
-                    Some(PullSecret {
-                        name: name.clone(),
-                        key: key.to_owned(),
-                        login: Login::of_docker_entry(entry)?,
-                    })
+                    let login = Login::of_docker_entry(entry)?;
+                    Some(Candidate { key: key.to_owned(), login, source: source.clone() })
                 })),
-                None => eprintln!(
-                    "d7y: not using the pull secret {name}, which is missing or which this command may not read"
-                ),
+                None => {
+                    eprintln!("d7y: not using {source}, which is missing or which this command may not read")
+                }
             }
         }
         entries

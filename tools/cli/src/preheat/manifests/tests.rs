@@ -15,9 +15,10 @@ struct Flags {
 fn read(flags: &[&str]) -> Result<Found> {
     let Flags { args } = Flags::parse_from([&["d7y"], flags].concat());
     let read = move || {
-        let input = tokio::runtime::Builder::new_current_thread().build()?.block_on(inputs::read(&args))?;
+        let documents =
+            tokio::runtime::Builder::new_current_thread().build()?.block_on(inputs::read(&args, &mut 0))?;
         let classes = json!([{ "metadata": { "name": "known" }, "scheduling": { "nodeSelector": { "of": "cluster" } } }]);
-        find(input.documents, &classes, &args.choice, &args.skip)
+        find(documents, &classes, &args.choice, &args.skip)
     };
     // The command has the main thread's stack.
     std::thread::Builder::new().stack_size(8 << 20).spawn(read)?.join().unwrap()
