@@ -13,10 +13,7 @@ const MOST_MIB: u32 = 128;
 pub struct Decoding(Arc<Semaphore>);
 
 /// For one index, for as long as this lives.
-#[derive(Debug)]
-pub struct Room {
-    _permit: Option<OwnedSemaphorePermit>,
-}
+pub type Room = OwnedSemaphorePermit;
 
 impl Default for Decoding {
     fn default() -> Self {
@@ -29,7 +26,7 @@ impl Decoding {
     pub async fn room_for(&self, sealed: &[u8]) -> Room {
         let decoded = sealed.first_chunk().map_or(0, LayerIndex::decoded_bytes);
         let mib = u32::try_from(decoded >> 20).unwrap_or(u32::MAX).clamp(1, MOST_MIB);
-        Room { _permit: self.0.clone().acquire_many_owned(mib).await.ok() }
+        self.0.clone().acquire_many_owned(mib).await.expect("the semaphore is never closed")
     }
 }
 

@@ -191,10 +191,8 @@ impl Documents {
         addresses.retain(|address| !address.is_empty());
         // The scheduler may be down too.
         addresses.extend(self.parts.seeds.of(task).first().map(|seed| seed.address.to_string()));
-        let mut answers = FuturesUnordered::new();
-        for address in addresses {
-            answers.push(self.request(address, content, Purpose::Document));
-        }
+        let ask = |address: String| self.request(address, content, Purpose::Document);
+        let mut answers: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
         loop {
             if let Some(found) = answers.next().await?.filter(is_current) {
                 let found = KeptDocument { is_hearsay: true, served_at: found.served_at.min(now()), ..found };
@@ -224,8 +222,8 @@ impl Documents {
 
     /// `None` if this peer has the layer in no form.
     async fn is_layer_public(&self, digest: Sha256Digest) -> Option<bool> {
-        if let Some(running) = self.opener.running(digest) {
-            progress::outcome(running).await;
+        if let Some(running) = self.opener.openings().running(digest) {
+            let _ = progress::outcome(running).await;
         }
         // The store does not list small blobs.
         let blob = FileRef { digest: Some(digest), ..FileRef::new(String::new(), Default::default()) };

@@ -32,8 +32,8 @@ pub struct Trust {
     files_of_anybody: bool,
     /// Registries.
     published: Vec<String>,
-    /// By the key, which this peer does not believe.
-    doubted: Mutex<BTreeMap<String, Doubted>>,
+    /// The untrusted keys that seeds have signed with. Each has the seed's address, until that seed sends a trusted index.
+    doubted: Mutex<BTreeMap<String, Option<String>>>,
     /// For what only this peer is to read on its disk.
     pub sealing_key: [u8; 32],
 }
@@ -47,13 +47,6 @@ pub struct TrustConfig<'a> {
     pub public_keys: &'a [String],
     pub files_of_anybody: bool,
     pub published: &'a [String],
-}
-
-/// A seed that gives indexes signed with a key that is not believed.
-struct Doubted {
-    address: String,
-    /// It has given none that is believed since.
-    stands: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,13 +83,12 @@ impl Trust {
         let signer = IndexSigner::from_hex(given.as_ref().unwrap_or(&own))?;
         let mut keys = TrustedKeys::from_hex(config.public_keys.iter().map(String::as_str))?;
         keys.add(signer.public_key());
-        let files_of_anybody = config.files_of_anybody;
         Ok(Self {
             signer,
             former_key,
             keys,
             identity,
-            files_of_anybody,
+            files_of_anybody: config.files_of_anybody,
             doubted: Mutex::default(),
             published: config.published.to_vec(),
             sealing_key,
@@ -187,8 +179,7 @@ impl Trust {
         if doubted.len() >= MAX_DOUBTED && !doubted.contains_key(&public_key) {
             return;
         }
-        let now = Doubted { address: seed.to_owned(), stands: true };
-        let is_new = doubted.insert(public_key.clone(), now).is_none();
+        let is_new = doubted.insert(public_key.clone(), Some(seed.to_owned())).is_none();
         drop(doubted);
         if is_new {
             tracing::warn!(
@@ -204,18 +195,15 @@ impl Trust {
 
     /// A seed has given an index that is believed.
     pub fn believes_seed(&self, seed: &str) {
-        let mut doubted = self.doubted.lock();
-        doubted
-            .values_mut()
-            .filter(|doubted| doubted.address == seed)
-            .for_each(|doubted| doubted.stands = false);
+        for address in self.doubted.lock().values_mut() {
+            address.take_if(|address| *address == seed);
+        }
     }
 
     /// The public keys of seeds whose word this node has not taken, each with the seed's address.
     pub fn doubted_seeds(&self) -> BTreeMap<String, String> {
         let doubted = self.doubted.lock();
-        let standing = doubted.iter().filter(|(_, doubted)| doubted.stands);
-        standing.map(|(key, doubted)| (key.clone(), doubted.address.clone())).collect()
+        doubted.iter().filter_map(|(key, address)| Some((key.clone(), address.clone()?))).collect()
     }
 
     pub fn public_key_hex(&self) -> String {

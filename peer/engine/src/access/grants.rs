@@ -14,7 +14,7 @@ impl Access {
     /// A grant for a seed that lacks this node's login: a token that opens the layer's repository and nothing else.
     /// If this node has no such token, the grant is empty: the seed tries again, and then has this node supply the layer.
     pub(crate) async fn grant_for(&self, parent: &Parent, content: &Content) -> Option<Grant> {
-        let blob = blob_of(content).filter(|_| parent.seed && !self.identity.is_open())?;
+        let blob = blob_of(content).filter(|_| parent.seed && !self.parts.identity.is_open())?;
         let has_mirror = has_mirror(&self.origin, &blob);
         match self.origin.pull_access_to(&blob).await {
             Ok(PullAccess::Token(token)) => return Grant::new(token.expose(), token.life().as_secs()),
@@ -35,7 +35,7 @@ impl Access {
 
     /// Another peer brings a token for a repository that this seed is to read for it. False when this peer has no use for it.
     pub(crate) fn take_grant(&self, content: &Content, grant: &Grant) -> bool {
-        let Some(blob) = blob_of(content).filter(|_| self.config.seed) else { return false };
+        let Some(blob) = blob_of(content).filter(|_| self.parts.config.seed) else { return false };
         if let Some(token) = PullToken::new(&grant.authorization, Duration::from_secs(grant.seconds)) {
             self.origin.grant_if_none(&blob.registry, &blob.repository, token);
         }

@@ -28,8 +28,6 @@ mod visibility;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::tasks::Tasks;
-use d7y_identity::Identity;
 use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
 use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
@@ -40,7 +38,7 @@ use self::blocklist::Blocklist;
 use self::shown::Shown;
 use crate::bounded::Lru;
 use crate::clock;
-use crate::config::{EngineConfig, EngineParts, PrivateContent};
+use crate::config::{EngineParts, PrivateContent};
 use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::content::key::{self, KeyKind};
 use crate::content::{FINGERPRINT, OriginReads, blob_of, is_guarded, plain_file};
@@ -54,12 +52,10 @@ const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Access {
-    config: EngineConfig,
+    parts: EngineParts,
     origin: Arc<Origin>,
     store: Arc<Store>,
     origin_reads: OriginReads,
-    identity: Identity,
-    tasks: Tasks,
     blocklist: Blocklist,
     shown: Shown,
     /// The names of guarded files whose URL is known to open them.
@@ -86,32 +82,29 @@ pub struct Access {
 
 impl Access {
     pub(crate) fn new(parts: &EngineParts, reads: &OriginReads) -> Arc<Self> {
-        let (probed, ends, public, indexed, probing, sources, repositories) = Default::default();
         Arc::new(Self {
-            config: parts.config,
+            parts: parts.clone(),
             origin: reads.origin.clone(),
             store: reads.store.clone(),
             origin_reads: reads.clone(),
-            identity: parts.identity.clone(),
-            tasks: parts.tasks.clone(),
             blocklist: Blocklist::default(),
             shown: Shown::new(),
             opening_urls: Mutex::default(),
             checking_urls: Answers::default(),
-            probed,
-            ends,
-            public,
-            indexed,
-            probing,
-            sources,
-            repositories,
+            probed: Answers::default(),
+            ends: Answers::default(),
+            public: Answers::default(),
+            indexed: Answers::default(),
+            probing: Answers::default(),
+            sources: Answers::default(),
+            repositories: Answers::default(),
             small_public: Mutex::default(),
         })
     }
 
     /// False where all members of the cluster are given everything.
     pub fn asks_for_tickets(&self) -> bool {
-        self.config.private_content == PrivateContent::Proven
+        self.parts.config.private_content == PrivateContent::Proven
     }
 
     pub fn blocklist(&self) -> &Blocklist {
@@ -121,8 +114,7 @@ impl Access {
     /// Makes `file` a task that only requests with the same headers on this node find. The fingerprint is keyed with a secret of this
     /// peer, so that a password cannot be guessed from it.
     pub fn keep_private(&self, file: &mut FileRef, access: &FileAccess) {
-        let key =
-            blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.origin_reads.trust.sealing_key);
+        let key = blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.parts.trust.sealing_key);
         let fingerprint = blake3::keyed_hash(&key, &access.digest().0);
         file.tag = format!("{}{FINGERPRINT}{}", file.tag, fingerprint.to_hex());
         file.is_private = true;

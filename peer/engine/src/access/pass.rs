@@ -163,7 +163,7 @@ impl Check {
             return Ok(());
         }
         if self.ticket.is_some() && matches!(refusal, Opening::TicketWanted) {
-            self.access.origin_reads.metrics.refused_tickets.inc();
+            self.access.parts.metrics.refused_tickets.inc();
         }
         Err(refusal)
     }

@@ -18,8 +18,7 @@ use crate::content::answers::id_of;
 use crate::content::blob_of;
 use crate::content::names::Asker;
 use crate::failure::{self, OpenFailure, unavailable};
-use crate::progress::Open;
-use crate::stored;
+use crate::{progress, stored};
 
 /// For the answers of registries about one layer, with all attempts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,12 +71,8 @@ impl Candidate {
             standing => standing,
         };
         let was_given = standing == Standing::Lapsed || (standing == Standing::Unproven && is_unchecked);
-        Self {
-            name,
-            standing,
-            visibility,
-            may_be_public: was_given && visibility != Some(Visibility::Private),
-        }
+        let may_be_public = was_given && visibility != Some(Visibility::Private);
+        Self { name, standing, visibility, may_be_public }
     }
 }
 
@@ -118,7 +113,7 @@ impl Access {
         due.retain(|private| private.standing() == Standing::Due);
         if !due.is_empty() {
             let this = self.clone();
-            self.tasks.background("renew proofs of access", async move { this.renew(due).await });
+            self.parts.tasks.background("renew proofs of access", async move { this.renew(due).await });
         }
         try_join_all(doubted.iter().map(|private| self.admit_without_proof(private))).await.map(drop)
     }
@@ -146,7 +141,7 @@ impl Access {
 
     /// Renews the proofs of mounted layers, so that their containers can be started again when the registry is away. Never ends.
     pub async fn keep_proofs(self: Arc<Self>) {
-        let mut every = tokio::time::interval(self.config.proof_lifetime / 8);
+        let mut every = tokio::time::interval(self.parts.config.proof_lifetime / 8);
         every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             every.tick().await;
@@ -159,7 +154,7 @@ impl Access {
             let mut layers = self.private(mounted, Vec::new()).await;
             layers.retain(|private| matches!(private.standing(), Standing::Due | Standing::Lapsed));
             self.renew(layers).await;
-            if !self.config.seed {
+            if !self.parts.config.seed {
                 self.classify_ageing().await;
             }
         }
@@ -192,7 +187,7 @@ impl Access {
         if wanted.is_empty() {
             return Vec::new();
         }
-        let lifetime = self.config.proof_lifetime;
+        let lifetime = self.parts.config.proof_lifetime;
         let judge = move |(layer, names): (Arc<Layer>, Vec<Content>)| {
             let judged = |name: Content| {
                 let is_unchecked = unchecked.contains(&name);
@@ -257,7 +252,7 @@ impl Access {
     ) -> Result<(), OpenFailure> {
         let is_renewal = standing != Standing::Unproven;
         if !is_renewal && !self.shown.is_by(layer, name) {
-            return Open::Following(self.check_registry(name, Asker::Local, None)).ready().await.map(drop);
+            return progress::outcome(self.check_registry(name, Asker::Local, None)).await.map(drop);
         }
         let id = if is_renewal { blake3::hash(place(name).as_bytes()) } else { id_of(name) };
         match self.probing.once_for_all(id, || self.probe_blob(name)).await {
@@ -281,10 +276,9 @@ impl Access {
     /// Dates the first proof of a layer that this peer has just obtained under `name`.
     pub(crate) async fn note_arrival(&self, layer: &Arc<Layer>, name: &Content) {
         let needs_proof = self.asks_for_tickets() && !self.is_known_public(layer) && !name.is_verbatim();
-        if !needs_proof || place(layer.reference()) != place(name) {
-            return;
+        if needs_proof && place(layer.reference()) == place(name) {
+            stored::mark(&self.store, layer, Store::mark_arrival).await;
         }
-        stored::mark(&self.store, layer, Store::mark_arrival).await;
     }
 
     pub(crate) async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
@@ -293,7 +287,7 @@ impl Access {
     }
 
     fn refusal(&self, name: &Content, standing: Standing, failure: &OpenFailure) -> OpenFailure {
-        let (place, lifetime) = (place(name), HumanDuration::from(self.config.proof_lifetime));
+        let (place, lifetime) = (place(name), HumanDuration::from(self.parts.config.proof_lifetime));
         let message = match standing {
             Standing::Unproven => format!(
                 "a private layer is cached on this node, but {place} has not confirmed that it has the \

@@ -29,16 +29,16 @@ impl Access {
     ) -> watch::Receiver<Progress> {
         let (progress, reporter) = self.shown.look(content);
         let Some(reporter) = reporter else { return progress };
-        let (this, content, stopping) = (self.clone(), content.clone(), self.tasks.shutdown().stopping());
-        self.tasks.detach("have a layer shown", async move {
+        let (this, content, stopping) =
+            (self.clone(), content.clone(), self.parts.tasks.shutdown().stopping());
+        self.parts.tasks.detach("have a layer shown", async move {
             let looking = async {
                 if let Some(running) = running {
                     reporter.follow(running).await;
                 }
                 this.look_at_registry(&content, asker, &reporter).await
             };
-            let problem = "the check that the registry has the layer was interrupted";
-            let ended = || Err(unavailable(problem));
+            let ended = || Err(unavailable("the check that the registry has the layer was interrupted"));
             let looked = tokio::select! {
                 looked = stopping.run_until_cancelled(looking) => looked.unwrap_or_else(ended),
                 () = reporter.deserted() => ended(),
@@ -61,7 +61,7 @@ impl Access {
         let known = known.filter(|known| content.is_of_kind(known.reference())).ok_or_else(gone)?;
         let reads = self.origin_reads.named_by(asker);
         if !reporter.while_working(reads.look_at(&known, content, self.shown.choice(content))).await? {
-            if self.config.seed {
+            if self.parts.config.seed {
                 stored::discard(&self.store, Some(known)).await;
             }
             let problem = "an older d7y version cached this layer, so it cannot be checked against the registry; try again";

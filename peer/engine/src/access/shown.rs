@@ -30,7 +30,6 @@ const MAX_LOOKS: usize = 1024;
 type Claim = (TaskId, Option<String>);
 
 /// Beside the registry that each layer came from first.
-#[derive(Debug)]
 pub struct Shown {
     shown: Mutex<Lru<Claim, (), MAX_SHOWN>>,
     /// The checks in progress: many askers cost a registry one check.

@@ -34,7 +34,7 @@ impl Access {
     /// Classifies a layer that a node has just obtained with a login. A seed asks when it reads the origin.
     pub(crate) fn classify_new(self: &Arc<Self>, layer: &Arc<Layer>, name: &Content) {
         let needs_proof = self.asks_for_tickets() && !self.is_known_public(layer);
-        if needs_proof && !self.config.seed && !name.is_verbatim() && !self.was_anonymous(name) {
+        if needs_proof && !self.parts.config.seed && !name.is_verbatim() && !self.was_anonymous(name) {
             self.classify_in_background(layer, name);
         }
     }
@@ -43,7 +43,7 @@ impl Access {
     pub(crate) fn classify_cached(self: &Arc<Self>, layer: &Arc<Layer>, name: &Content) {
         if name.is_anonymous_at_hub() && !self.is_known_public(layer) {
             let (this, layer, name) = (self.clone(), layer.clone(), name.clone());
-            self.tasks.background("classify a file", async move {
+            self.parts.tasks.background("classify a file", async move {
                 this.is_public_at_hub(&layer, &name).await;
             });
         }
@@ -55,9 +55,9 @@ impl Access {
         let is_from_hub = |used: &Name| used.was_read && used.content.is_anonymous_at_hub();
         if self.was_anonymous(name) || self.origin_reads.names.of(name).iter().any(is_from_hub) {
             self.mark_public(ready).await;
-        } else if self.config.seed && self.asks_for_tickets() {
+        } else if self.parts.config.seed && self.asks_for_tickets() {
             let (this, ready) = (self.clone(), ready.clone());
-            self.tasks.detach("ask whether a layer is public", async move {
+            self.parts.tasks.detach("ask whether a layer is public", async move {
                 this.is_public(&ready).await;
             });
         }
@@ -66,7 +66,7 @@ impl Access {
     /// Classifies a layer that its repository has just served to this node.
     pub(super) fn classify_in_background(self: &Arc<Self>, layer: &Arc<Layer>, name: &Content) {
         let (this, layer, name) = (self.clone(), layer.clone(), name.clone());
-        self.tasks.background("classify a layer", async move {
+        self.parts.tasks.background("classify a layer", async move {
             if let Some(visibility) = this.ask_repository(&name).await {
                 this.record_visibility(&layer, &name, visibility).await;
             }

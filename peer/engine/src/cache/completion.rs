@@ -17,18 +17,16 @@ use tokio::time::MissedTickBehavior;
 
 use super::images::{Images, blob_task};
 use crate::clock;
-use crate::config::{EngineConfig, EngineParts};
+use crate::config::EngineParts;
 use crate::content::names::Asker;
 use crate::fetch::dedup::Urgency;
 use crate::fetch::downloader::Downloader;
-use crate::metrics::Metrics;
 use crate::open::Opener;
 use crate::progress::Outcome;
 
 pub struct Completer {
-    config: EngineConfig,
+    parts: EngineParts,
     store: Arc<Store>,
-    metrics: Arc<Metrics>,
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
     images: Arc<Images>,
@@ -71,14 +69,12 @@ struct Watched {
 
 impl Completer {
     pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
-        let (openings, (_, downloader), (layers, pulled, incomplete)) =
-            (opener.clone(), opener.owners(), Default::default());
-        let images = Arc::new(Images::open(store.clone(), opener.mirrored_blobs(), move |layer| {
-            openings.is_opening(layer)
-        }));
-        let (config, store, metrics, opener) =
-            (parts.config, store.clone(), parts.metrics.clone(), opener.clone());
-        Arc::new(Self { config, store, metrics, opener, downloader, images, layers, pulled, incomplete })
+        let (opening, (_, downloader)) = (opener.clone(), opener.owners());
+        let is_coming = move |layer| opening.openings().is_running(layer);
+        let images = Arc::new(Images::open(store.clone(), opener.mirrored_blobs().clone(), is_coming));
+        let (parts, store, opener) = (parts.clone(), store.clone(), opener.clone());
+        let (layers, pulled, incomplete) = Default::default();
+        Arc::new(Self { parts, store, opener, downloader, images, layers, pulled, incomplete })
     }
 
     pub fn layers(&self) -> BTreeSet<TaskId> {
@@ -94,7 +90,7 @@ impl Completer {
     /// Returns when the space of the layers that no image has any more is free.
     pub async fn set_layers(&self, mut tasks: BTreeSet<TaskId>, contents: Vec<Content>) {
         // A seed has its layers for other peers.
-        if self.config.seed {
+        if self.parts.config.seed {
             return;
         }
         tasks.extend(contents.iter().map(Content::task));
@@ -106,7 +102,7 @@ impl Completer {
             known.difference(&tasks).copied().filter(|task| layers.remove(task).is_some()).collect()
         };
         self.pulled.lock().layers.retain(|task| !tasks.contains(task));
-        removed.into_iter().for_each(|task| self.opener.release(task));
+        removed.into_iter().for_each(|task| self.opener.openings().release(task));
         self.images.have(tasks).await.closed().await;
     }
 
@@ -117,7 +113,7 @@ impl Completer {
 
     /// Notes that a pull is about to open a layer. If that brings the layer here, it is removed again unless a snapshot names it in time.
     pub fn note_pull(&self, task: TaskId) {
-        let is_new = !self.config.seed && !self.opener.is_here_or_coming(task);
+        let is_new = !self.parts.config.seed && !self.opener.is_here_or_coming(task);
         let mut pulled = self.pulled.lock();
         pulled.last_request = clock::now();
         if is_new && !self.layers.lock().contains_key(&task) {
@@ -144,7 +140,7 @@ impl Completer {
 
     /// False with `fetch.background: false`. Layers then stay incomplete by the operator's choice, and are not at risk.
     pub fn is_enabled(&self) -> bool {
-        self.config.background
+        self.parts.config.background
     }
 
     /// Runs for as long as the peer does.
@@ -157,21 +153,21 @@ impl Completer {
             self.images.look_again().await;
             let incomplete = self.check_all(&mut watched).await;
             let at_risk = incomplete.iter().filter(|layer| layer.risk.is_some()).count();
-            self.metrics.incomplete_image_layers.set(incomplete.len() as i64);
-            self.metrics.image_layers_at_risk.set(at_risk as i64);
+            self.parts.metrics.incomplete_image_layers.set(incomplete.len() as i64);
+            self.parts.metrics.image_layers_at_risk.set(at_risk as i64);
             self.incomplete.send_replace(incomplete.into());
         }
     }
 
     /// Treats the layers of a pull that was cancelled, or that containerd has done itself, as those of a removed image.
     async fn drop_abandoned(&self) {
-        let is_busy = |task| self.opener.is_opening(task) || self.store.budget().is_lacked(task);
+        let is_busy = |task| self.opener.openings().is_running(task) || self.store.budget().is_lacked(task);
         let abandoned: Vec<_> = {
             let mut pulled = self.pulled.lock();
             if clock::now().since(pulled.last_request) < PULL_ABANDONED_AFTER {
                 return;
             }
-            pulled.layers.iter().for_each(|task| self.opener.release(*task));
+            pulled.layers.iter().for_each(|task| self.opener.openings().release(*task));
             pulled.layers.extract_if(|task| !is_busy(*task) && !is_busy(blob_task(*task))).collect()
         };
         for task in abandoned {
@@ -192,7 +188,7 @@ impl Completer {
         for (content, stored) in missing {
             let (task, now) = (content.task(), clock::now());
             let mut state = before.remove(&task).unwrap_or_else(|| Watched {
-                completion: Completion::new(self.config.policy(), now),
+                completion: Completion::new(self.parts.config.policy(), now),
                 failure: None,
                 knows_failure: false,
                 checked: now,
@@ -217,7 +213,7 @@ impl Completer {
 
     /// The incomplete layers, each with the part that the store has.
     fn missing(&self) -> Vec<(Content, Option<Arc<Layer>>)> {
-        if self.config.seed {
+        if self.parts.config.seed {
             let owed = self.store.layers().into_iter().filter(|layer| self.is_owed_by_seed(layer));
             return owed.map(|layer| (layer.reference().clone(), Some(layer))).collect();
         }
@@ -260,7 +256,7 @@ impl Completer {
         downloader.fetcher().tell(task, TaskEvent::Owed).await;
         if let Some(failure) = downloader.fetcher().origin_failure(task, state.checked).await {
             // The chunks that did arrive are kept. No image waits for a seed, and it may have no login, so it soon pauses for long.
-            state.completion.note_failure(failure.code, self.config.seed, now);
+            state.completion.note_failure(failure.code, self.parts.config.seed, now);
             state.failure = Some(failure);
         }
         if state.completion.take_attempt(now) {
@@ -271,7 +267,7 @@ impl Completer {
 
     async fn open(&self, content: &Content, state: &mut Watched, shortage: Option<Shortage>) {
         let now = clock::now();
-        let progress = self.opener.running(content.task()).map(|progress| progress.borrow().clone());
+        let progress = self.opener.openings().running(content.task()).map(|it| it.borrow().clone());
         match progress.map(|progress| (progress.headway(), progress.outcome)) {
             Some((headway, None)) => return state.note_progress(headway, now),
             Some((headway, Some(Outcome::Failed(failure)))) if !state.knows_failure => {
@@ -296,7 +292,7 @@ impl Completer {
         let cause = shortage.map(|shortage| StoreError::Full(shortage).to_string());
         let cause = cause.or(failure.map(|failure| failure.message.clone()));
         let is_at_risk =
-            self.is_enabled() && !self.config.seed && state.completion.is_at_risk(cause.is_some(), now);
+            self.is_enabled() && !self.parts.config.seed && state.completion.is_at_risk(cause.is_some(), now);
         let risk =
             is_at_risk.then(|| cause.unwrap_or_else(|| "no peer or registry sends its data".to_owned()));
         let repository = format!("{}/{}", content.host(), content.repository());

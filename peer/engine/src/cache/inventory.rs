@@ -22,7 +22,8 @@ impl Cache {
             let layers = held.iter().map(|layer| (layer.digest(), inventory_state(layer)));
             let gone = self.parts.cluster.keep_inventory(layers.chain(documents));
             // A task that is being opened is announced before the store has it.
-            let is_here = |task| self.opener.running(task).is_some() || self.store.layer(task).is_some();
+            let is_here =
+                |task| self.opener.openings().running(task).is_some() || self.store.layer(task).is_some();
             for task in gone.into_iter().filter(|task| !is_here(*task)) {
                 tracing::debug!(layer = %task, "the layer is no longer in the store");
                 self.parts.cluster.announce(task, State::None);

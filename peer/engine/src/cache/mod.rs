@@ -135,7 +135,7 @@ impl Cache {
 
     /// Removes a preheated task unless it is in use, and tells the scheduler. `own_holds` counts the caller's own preheat holds on it.
     pub async fn remove_unused(&self, task: TaskId, own_holds: usize) -> Result<Removed, OpenFailure> {
-        if self.opener.is_opening(task) {
+        if self.opener.openings().is_running(task) {
             return Ok(Removed::Stays(InUse::Downloading));
         }
         let store = self.store.clone();
@@ -149,7 +149,7 @@ impl Cache {
 
     /// Ends the openings of a stopped preheat's tasks that nothing else needs, as soon as no client waits for them.
     pub fn stop_openings(&self, tasks: &[TaskId]) {
-        self.unneeded(tasks).into_iter().for_each(|task| self.opener.stop(task));
+        self.unneeded(tasks).into_iter().for_each(|task| self.opener.openings().stop(task));
     }
 
     /// The same for tasks that have an index. Stored pieces stay as ordinary cache.

@@ -20,14 +20,9 @@ impl PreheatOrders {
     /// Returns true if no other scheduler still wants the job.
     pub fn end(&self, session: SessionId, job: &str) -> bool {
         let mut jobs = self.0.lock();
-        let is_wanted = jobs.get_mut(job).is_some_and(|sessions| {
-            sessions.remove(&session);
-            !sessions.is_empty()
-        });
-        if !is_wanted {
-            jobs.remove(job);
-        }
-        !is_wanted
+        let sessions = jobs.entry(job.to_owned()).or_default();
+        sessions.remove(&session);
+        sessions.is_empty() && jobs.remove(job).is_some()
     }
 
     /// Removes and returns the jobs whose sessions have all closed.

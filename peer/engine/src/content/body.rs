@@ -9,8 +9,8 @@ use bytes::Bytes;
 use d7y_origin::{BlobStream, OriginError};
 use d7y_peer_core::policy::is_origin_the_limit;
 use d7y_types::TaskId;
-use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -22,11 +22,15 @@ use crate::progress::meter::Meter;
 /// Body parts between the network and the builder: about 16 x 16 KiB.
 const READ_AHEAD: usize = 16;
 
+pub type Parts = BoxStream<'static, Result<Bytes, OriginError>>;
+pub type BlobParts = BoxStream<'static, io::Result<Bytes>>;
+
 pub enum Stream {
     /// A blob or file from its origin, over one connection or several.
-    Ranges(BoxStream<'static, Result<Bytes, OriginError>>),
+    Ranges(Parts),
     /// A blob that a node supplies, or may come to supply. It is counted and paid for where it is received.
-    Supplied(BoxStream<'static, Result<Bytes, OriginError>>),
+    Supplied(Parts),
+    /// A blob that comes through peers.
     Peers(Parts),
     /// A blob that is on this host already, or whose download is counted elsewhere.
     Local(Parts),
@@ -38,76 +42,53 @@ impl From<BlobStream> for Stream {
     }
 }
 
-pub(super) fn parts_of(blob: BlobStream) -> BoxStream<'static, Result<Bytes, OriginError>> {
+pub(super) fn parts_of(blob: BlobStream) -> Parts {
     // Boxed, because the state is moved for each part.
     let next = async |mut blob: Box<BlobStream>| Some((blob.next().await?, blob));
-    futures_util::stream::unfold(Box::new(blob), next).boxed()
+    stream::unfold(Box::new(blob), next).boxed()
 }
 
 /// Without a part and without another sign of life whoever passes a blob on is left.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A blob that comes through peers.
-pub struct Parts {
-    first: Option<Bytes>,
-    rest: BoxStream<'static, io::Result<Bytes>>,
-    received: u64,
-    expected: u64,
-    is_alive: IsAlive,
-}
-
 /// A check that returns true when the peer that passes a blob on has shown life since the last call.
 pub type IsAlive = Box<dyn FnMut() -> bool + Send>;
 
-impl Parts {
-    /// Nothing when none of so many bytes comes.
-    pub async fn begin(
-        rest: BoxStream<'static, io::Result<Bytes>>,
-        expected: u64,
-        is_alive: IsAlive,
-    ) -> Option<Self> {
-        let mut parts = Self { first: None, rest, received: 0, expected, is_alive };
-        parts.first = Some(parts.receive().await?.ok()?);
-        Some(parts)
-    }
-
-    async fn receive(&mut self) -> Option<io::Result<Bytes>> {
-        loop {
-            match timeout(PART_TIMEOUT, self.rest.next()).await {
-                Ok(part) => return part,
-                Err(_) if (self.is_alive)() => {}
-                Err(_) => return Some(Err(io::ErrorKind::TimedOut.into())),
+/// Passes the parts on, and fails unless they end after `expected` bytes.
+fn complete(parts: BlobParts, expected: u64, is_alive: IsAlive) -> Parts {
+    let next = move |(mut parts, received, mut is_alive): (BlobParts, u64, IsAlive)| async move {
+        let part = loop {
+            match timeout(PART_TIMEOUT, parts.next()).await {
+                Ok(Some(Ok(part))) => break part,
+                Ok(None) if received == expected => return Ok(None),
+                Err(_) if is_alive() => {}
+                // It says nothing of what has come.
+                _ => {
+                    let host = "a peer".into();
+                    return Err(OriginError::Truncated { host, received, expected, source: None });
+                }
             }
-        }
-    }
-
-    async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        let part = match self.first.take() {
-            Some(first) => Some(Ok(first)),
-            None => self.receive().await,
         };
-        match part {
-            Some(Ok(part)) => {
-                self.received += part.len() as u64;
-                Some(Ok(part))
-            }
-            None if self.received == self.expected => None,
-            // It says nothing of what has come.
-            _ => {
-                let (received, expected) = (self.received, self.expected);
-                Some(Err(OriginError::Truncated { host: "a peer".into(), received, expected, source: None }))
-            }
-        }
-    }
+        let received = received + part.len() as u64;
+        Ok(Some((part, (parts, received, is_alive))))
+    };
+    stream::try_unfold((parts, 0, is_alive), next).boxed()
 }
 
 impl Stream {
-    pub fn local(rest: BoxStream<'static, io::Result<Bytes>>, expected: u64) -> Self {
-        Self::Local(Parts { first: None, rest, received: 0, expected, is_alive: Box::new(|| true) })
+    /// Nothing when none of so many bytes comes.
+    pub async fn from_peers(parts: BlobParts, expected: u64, is_alive: IsAlive) -> Option<Self> {
+        let mut parts = complete(parts, expected, is_alive);
+        let first = parts.next().await?.ok()?;
+        Some(Self::Peers(stream::iter([Ok(first)]).chain(parts).boxed()))
+    }
+
+    pub fn local(parts: BlobParts, expected: u64) -> Self {
+        Self::Local(complete(parts, expected, Box::new(|| true)))
     }
 
     pub fn of(bytes: Vec<u8>) -> Self {
-        Self::Ranges(futures_util::stream::iter([Ok(bytes.into())]).boxed())
+        Self::Ranges(stream::iter([Ok(bytes.into())]).boxed())
     }
 
     pub async fn into_vec(mut self) -> Result<Vec<u8>, OriginError> {
@@ -128,19 +109,17 @@ impl Stream {
             Some((part, (stream, copy)))
         };
         let variant = if matches!(self, Self::Supplied(_)) { Self::Supplied } else { Self::Ranges };
-        variant(futures_util::stream::unfold((self, copy), next).boxed())
+        variant(stream::unfold((self, copy), next).boxed())
     }
 
-    pub fn parts(self) -> BoxStream<'static, io::Result<Bytes>> {
-        let next = async |mut stream: Self| Some((stream.next().await?.map_err(io::Error::other), stream));
-        futures_util::stream::unfold(self, next).boxed()
+    pub fn parts(self) -> BlobParts {
+        let (Self::Ranges(parts) | Self::Supplied(parts) | Self::Peers(parts) | Self::Local(parts)) = self;
+        parts.map_err(io::Error::other).boxed()
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        match self {
-            Self::Ranges(parts) | Self::Supplied(parts) => parts.next().await,
-            Self::Peers(parts) | Self::Local(parts) => parts.next().await,
-        }
+        let (Self::Ranges(parts) | Self::Supplied(parts) | Self::Peers(parts) | Self::Local(parts)) = self;
+        parts.next().await
     }
 }
 

@@ -43,7 +43,7 @@ impl OriginReads {
         reporter: &Reporter,
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        let (content, names) = (Content::from(file.clone()), &self.ranges.names);
+        let (content, names) = (Content::from(file.clone()), &self.names);
         if !is_guarded(&content) {
             return self.resume_file(file, access, reporter, replies).await;
         }
@@ -107,7 +107,7 @@ impl OriginReads {
             // After a bad reply, the ranges may have been what was wrong.
             let has_ranges = reply == 1 && !Snapshot::is_document(file);
             let early = has_ranges.then(|| self.early_from_origin(&staging, file, access)).flatten();
-            reporter.fetches_early(early.clone());
+            reporter.update(|progress| progress.early = early.clone());
             let followed = reporter.clone();
             let ranges = RangeUse {
                 connections: (reply > 1).then_some(1),

@@ -132,7 +132,7 @@ impl OriginReads {
                 Err(error) => return Ok(Err(error)),
             };
             if reports.meter.lacks_ranges.load(Ordering::Relaxed) && is_the_limit.load(Ordering::Relaxed) {
-                reports.note_one_connection();
+                reports.update(|progress| progress.had_one_connection = true);
             }
             this.sign_and_commit(&staging, &index).map(Ok)
         })

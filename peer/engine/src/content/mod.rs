@@ -16,7 +16,7 @@ mod local;
 pub mod names;
 mod pieces;
 mod published;
-pub mod ranges;
+mod ranges;
 mod recent;
 mod refill;
 mod second;
@@ -25,7 +25,7 @@ pub mod slots;
 mod supplied;
 pub mod suppliers;
 
-pub use body::{IsAlive, Parts};
+pub use body::IsAlive;
 pub use local::{FINGERPRINT, is_guarded, is_local, plain_file};
 pub use recent::RecentTasks;
 
@@ -42,9 +42,9 @@ use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
 use crate::config::{EngineConfig, EngineParts};
+use crate::content::answers::Answers;
 use crate::content::body::Stream;
 use crate::content::names::{Asker, Name, Names};
-use crate::content::ranges::Ranges;
 use crate::content::slots::ReadSlots;
 use crate::content::suppliers::Suppliers;
 use crate::failure::{self, OpenFailure, internal};
@@ -63,16 +63,19 @@ const QUEUEING_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
 #[derive(Clone)]
 pub struct OriginReads {
     pub origin: Arc<Origin>,
+    /// Without the restrictions that a caller puts on `origin`. The ranges of seekable layers are read with it.
+    base_origin: Arc<Origin>,
     pub store: Arc<Store>,
     pub trust: Arc<Trust>,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
-    pub ranges: Ranges,
     pub workers: Workers,
     pub names: Arc<Names>,
     pub slots: Arc<ReadSlots>,
     pub suppliers: Arc<Suppliers>,
     second_reads: Arc<second::SecondReads>,
+    /// The names under which a seekable layer's metadata was found.
+    with_metadata: Arc<Answers<()>>,
     config: EngineConfig,
     /// Receives a copy of the registry's first response for a layer.
     pub blob_copy: Option<BlobCopy>,
@@ -89,23 +92,16 @@ pub struct BlobCopy {
 impl OriginReads {
     pub fn new(store: &Arc<Store>, parts: &EngineParts) -> Self {
         let EngineParts { config, origin, trust, metrics, rates, .. } = parts.clone();
-        let names = Arc::new(Names::default());
-        let ranges = Ranges {
-            origin: origin.clone(),
-            names: names.clone(),
-            metrics: metrics.clone(),
-            rates: rates.clone(),
-            with_metadata: Arc::default(),
-        };
         Self {
             workers: Workers::new(origin.memory().clone()),
+            base_origin: origin.clone(),
             origin,
             store: store.clone(),
             trust,
             metrics,
             rates,
-            ranges,
-            names,
+            names: Arc::default(),
+            with_metadata: Arc::default(),
             slots: Arc::default(),
             suppliers: Arc::default(),
             second_reads: Arc::default(),

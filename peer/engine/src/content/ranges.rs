@@ -1,44 +1,33 @@
 //! Ranges of the blobs of a seekable layer, from its registry.
 
 use std::io;
-use std::sync::Arc;
 
 use d7y_image::{BuildError, BuildOptions, LayerIndex, index_of_ztoc, read_index};
-use d7y_origin::{BlobPart, Origin, OriginError, ProtocolFault};
+use d7y_origin::{BlobPart, OriginError, ProtocolFault};
 use d7y_types::{ByteRange, Content, FailureCode, Format, LayerRef, Sha256Digest};
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::content::answers::{Answers, id_of};
-use crate::content::names::{self, Names};
+use crate::content::answers::id_of;
+use crate::content::layer::Built;
+use crate::content::{OriginReads, names};
 use crate::failure::{self, OpenFailure, internal};
-use crate::metrics::{Metrics, Source};
-use crate::rates::Rates;
+use crate::metrics::Source;
 
-#[derive(Clone)]
-pub struct Ranges {
-    pub origin: Arc<Origin>,
-    pub names: Arc<Names>,
-    pub metrics: Arc<Metrics>,
-    pub rates: Arc<Rates>,
-    /// The names under which a layer's metadata was found.
-    pub with_metadata: Arc<Answers<()>>,
-}
-
-impl Ranges {
+impl OriginReads {
     /// Reads a range through the registry, without verifying it.
-    async fn read(
+    async fn read_range(
         &self,
         layer: &LayerRef,
         blob: Sha256Digest,
         range: ByteRange,
     ) -> Result<Vec<u8>, OriginError> {
-        let bytes = self.origin.read_part(&LayerRef { digest: blob, ..layer.clone() }, range).await?;
-        self.count(layer, &bytes).await;
+        let bytes = self.base_origin.read_part(&LayerRef { digest: blob, ..layer.clone() }, range).await?;
+        self.count_range(layer, &bytes).await;
         Ok(bytes)
     }
 
-    async fn count(&self, layer: &LayerRef, bytes: &[u8]) {
+    async fn count_range(&self, layer: &LayerRef, bytes: &[u8]) {
         self.metrics.received_of(layer.task(), Source::origin, bytes.len() as u64);
         self.rates.back_to_source.pay(bytes.len()).await;
     }
@@ -54,9 +43,10 @@ impl Ranges {
         for name in self.names.of(task).into_iter().filter(|name| names::is_same(&name.content, task)) {
             let Content::Layer(layer) = &name.content else { continue };
             let read = async {
-                let part = self.origin.read_data(&LayerRef { digest: blob, ..layer.clone() }, range).await;
+                let blob = LayerRef { digest: blob, ..layer.clone() };
+                let part = self.base_origin.read_data(&blob, range).await;
                 let part = part.map_err(|error| failure::of_origin(&error))?;
-                self.count(layer, &part.bytes).await;
+                self.count_range(layer, &part.bytes).await;
                 self.check_place(layer).await.map(|()| part)
             };
             match read.await {
@@ -75,13 +65,13 @@ impl Ranges {
     /// Ok when the layer's metadata is where a login has opened its data. Anybody can name any repository, and can write metadata whose spans
     /// lie in another's blob: peers would pass those on to him.
     async fn check_place(&self, layer: &LayerRef) -> Result<(), OpenFailure> {
-        if !layer.format.is_seekable() || self.origin.was_anonymous(layer) {
+        if !layer.format.is_seekable() || self.base_origin.was_anonymous(layer) {
             return Ok(());
         }
         let check = || async {
             // A table of contents has no digest that its registry knows.
             if !layer.format.has_toc() {
-                return self.origin.probe(layer).await.map_err(|error| failure::of_origin(&error));
+                return self.base_origin.probe(layer).await.map_err(|error| failure::of_origin(&error));
             }
             let index = self.read_metadata(layer).await?;
             index.map(drop).map_err(|error| failure::of_build(&error))
@@ -90,10 +80,7 @@ impl Ranges {
     }
 
     /// The index of a layer. The parser runs on the blocking pool, and asks for one range after the other.
-    pub(super) async fn read_metadata(
-        &self,
-        layer: &LayerRef,
-    ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
+    pub(super) async fn read_metadata(&self, layer: &LayerRef) -> Built<LayerIndex> {
         if let Format::Soci { index } = layer.format {
             return self.read_ztoc(layer, index).await;
         }
@@ -108,8 +95,8 @@ impl Ranges {
         while let Some((blob, range, reply)) = asked.recv().await {
             // A bootstrap is read whole, which any registry allows. Its image would then start, and fail at each read.
             let probe = (layer.format == Format::NydusBootstrap && range == ByteRange::new(0, layer.size))
-                .then(|| self.read(layer, blob, ByteRange::new(layer.size / 2, 1)));
-            let (read, probed) = tokio::join!(self.read(layer, blob, range), OptionFuture::from(probe));
+                .then(|| self.read_range(layer, blob, ByteRange::new(layer.size / 2, 1)));
+            let (read, probed) = tokio::join!(self.read_range(layer, blob, range), OptionFuture::from(probe));
             let lacks_ranges = |it: &Result<_, _>| {
                 matches!(it, Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }))
             };
@@ -121,16 +108,13 @@ impl Ranges {
         parser.await.map_err(internal)
     }
 
-    async fn read_ztoc(
-        &self,
-        layer: &LayerRef,
-        index: Sha256Digest,
-    ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
-        let ztoc = match self.origin.ztoc(layer, index).await.map_err(|error| failure::of_origin(&error))? {
+    async fn read_ztoc(&self, layer: &LayerRef, index: Sha256Digest) -> Built<LayerIndex> {
+        let found = self.base_origin.ztoc(layer, index).await;
+        let ztoc = match found.map_err(|error| failure::of_origin(&error))? {
             Ok(ztoc) => ztoc,
             Err(why) => return Ok(Err(BuildError::Metadata(why))),
         };
-        self.count(layer, &ztoc).await;
+        self.count_range(layer, &ztoc).await;
         let spec = layer.clone();
         let parser =
             tokio::task::spawn_blocking(move || index_of_ztoc(&spec, &ztoc, &BuildOptions::default()));

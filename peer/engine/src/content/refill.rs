@@ -135,9 +135,9 @@ impl Refill {
         wait_for_room(file.room());
         reads.second_reads.note(file, number..number + 1);
         if !file.has_data(number) {
-            let uncached = keep_verified(&reads.store, file, number, Some(verified), verified);
-            let uncached = uncached.map_err(internal)?;
-            fetcher.settled_from_origin(file, number, uncached);
+            let kept =
+                keep_verified(&reads.store, file, number, Some(verified), verified).map_err(internal)?;
+            fetcher.settled(None, file.clone(), number, kept);
         }
         Ok(())
     }

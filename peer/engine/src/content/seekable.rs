@@ -22,7 +22,7 @@ impl OriginReads {
     ) -> Result<Arc<Layer>, OpenFailure> {
         let mut reply = 1;
         let index = loop {
-            match self.ranges.read_metadata(layer).await? {
+            match self.read_metadata(layer).await? {
                 Ok(index) => break index,
                 Err(error) if layer.format.has_toc() => {
                     let (format, why) = (layer.format, error.clause());
@@ -37,7 +37,7 @@ impl OriginReads {
                 Err(error) => return Err(failure::of_build(&error)),
             }
         };
-        let _ = self.ranges.with_metadata.cell(id_of(&layer.into())).set(());
+        let _ = self.with_metadata.cell(id_of(&layer.into())).set(());
         let (this, staging) = (self.clone(), stage(&self.store, &layer.into()).await?);
         let commit = move || this.sign_and_commit(&staging, &index);
         tokio::task::spawn_blocking(commit).await.map_err(internal)?

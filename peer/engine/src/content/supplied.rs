@@ -18,7 +18,7 @@ use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::timeout;
 
 use super::OriginReads;
-use super::body::{Stream, parts_of};
+use super::body::{Parts, Stream, parts_of};
 use super::names::Asker;
 use super::suppliers::{Node, Obstacle};
 use crate::failure::{self, chain};
@@ -93,7 +93,7 @@ impl OriginReads {
 struct OwnDownload {
     reads: OriginReads,
     layer: LayerRef,
-    parts: BoxStream<'static, Result<Bytes, OriginError>>,
+    parts: Parts,
     /// The offset of the next part, until a node has taken over.
     offset: Option<u64>,
 }
@@ -146,7 +146,7 @@ struct Download {
 
 enum Supplying {
     Node(Node, mpsc::Receiver<Supplied>),
-    Url(BoxStream<'static, Result<Bytes, OriginError>>),
+    Url(Parts),
 }
 
 impl Download {

@@ -1,36 +1,30 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use d7y_identity::Identity;
-use d7y_peer_core::{Policy, Stock};
+use d7y_peer_core::Stock;
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
-use d7y_transfer::{ParentWidth, Throttle};
+use d7y_transfer::ParentWidth;
 use d7y_types::{Role, Sha256Digest};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use crate::cluster::Cluster;
-use crate::content::ranges::Ranges;
+use crate::config::EngineParts;
+use crate::content::OriginReads;
+use crate::fetch::handle::Fetcher;
 use crate::fetch::haves::Haves;
-use crate::metrics::Metrics;
-use crate::pipeline::Workers;
 
-/// The services and settings of the fetch loop.
+/// The state that the fetch loop shares with the tasks that work for it.
 pub struct FetchContext {
-    pub identity: Identity,
+    pub parts: EngineParts,
+    pub reads: OriginReads,
     pub store: Arc<Store>,
-    pub metrics: Arc<Metrics>,
-    pub haves: Arc<Haves>,
-    pub cluster: Arc<Cluster>,
-    pub download: Throttle,
+    pub fetcher: Fetcher,
+    pub haves: Haves,
     pub width: ParentWidth,
-    pub ranges: Ranges,
-    pub workers: Workers,
-    pub policy: Policy,
     pub engaged: Engaged,
-    pub role: Role,
-    /// True when all of a task is fetched, not only the parts that are read.
-    pub background: bool,
+    /// One thread of hashing leaves the others to readers.
+    pub hashing: Semaphore,
 }
 
 /// Tasks that the loop has been told to be about to be read, until it lets go of them. It alone writes this.
@@ -52,29 +46,42 @@ impl Engaged {
 }
 
 impl FetchContext {
+    pub fn new(parts: &EngineParts, reads: &OriginReads, fetcher: Fetcher) -> Arc<Self> {
+        Arc::new(Self {
+            parts: parts.clone(),
+            reads: reads.clone(),
+            store: reads.store.clone(),
+            fetcher,
+            haves: Haves::default(),
+            width: ParentWidth::new(parts.identity.clone()),
+            engaged: Engaged::default(),
+            hashing: Semaphore::new(1),
+        })
+    }
+
     /// Tells the scheduler how much of a task is here.
     pub fn announce(&self, layer: &Layer) {
-        self.cluster.announce(layer.digest(), inventory_state(layer));
+        self.parts.cluster.announce(layer.digest(), inventory_state(layer));
     }
 
     /// True when a piece need not be fetched, as far as is known. A node counts what can be mounted, a seed what can be passed on.
     pub fn counts_on(&self, layer: &Layer, number: u32) -> bool {
-        match self.role {
+        match self.parts.config.role() {
             Role::Node => layer.counts_on(number),
             Role::Seed => layer.may_be_here(number),
         }
     }
-}
 
-/// The store's account of a task, for a peer of this role.
-pub fn stock(layer: &Layer, role: Role) -> Stock {
-    let has_all_frames = layer.shareable().is_full();
-    Stock {
-        count: layer.progress() + layer.shareable().count(),
-        is_whole: if role == Role::Seed { has_all_frames } else { layer.readable().is_full() },
-        has_all_frames,
-        has_unchecked: !layer.recheck().claimed().is_empty() || !layer.with_duplicates().is_empty(),
-        has_discarded: role == Role::Seed && !layer.reference().is_verbatim() && layer.has_discarded(),
+    /// The store's account of a task, for a peer of this role.
+    pub fn stock(&self, layer: &Layer) -> Stock {
+        let (is_seed, has_all_frames) = (self.parts.config.seed, layer.shareable().is_full());
+        Stock {
+            count: layer.progress() + layer.shareable().count(),
+            is_whole: if is_seed { has_all_frames } else { layer.readable().is_full() },
+            has_all_frames,
+            has_unchecked: !layer.recheck().claimed().is_empty() || !layer.with_duplicates().is_empty(),
+            has_discarded: is_seed && !layer.reference().is_verbatim() && layer.has_discarded(),
+        }
     }
 }
 

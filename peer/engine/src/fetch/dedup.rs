@@ -10,16 +10,13 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use d7y_store::{Layer, Store};
+use d7y_store::Layer;
 use tokio::sync::{Mutex, Notify};
 
-use crate::trust::Trust;
+use super::context::FetchContext;
 
 pub struct Dedup {
-    store: Arc<Store>,
-    trust: Arc<Trust>,
-    /// Chunks are taken before somebody asks for them.
-    background: bool,
+    context: Arc<FetchContext>,
     /// One layer looks at the others at a time.
     looking: Mutex<()>,
     /// Layers whose chunks are to be taken, each once.
@@ -35,9 +32,9 @@ pub enum Urgency {
 }
 
 impl Dedup {
-    pub(super) fn new(store: Arc<Store>, trust: Arc<Trust>, background: bool) -> Self {
+    pub(super) fn new(context: Arc<FetchContext>) -> Self {
         let (looking, due, is_due) = Default::default();
-        Self { store, trust, background, looking, due, is_due }
+        Self { context, looking, due, is_due }
     }
 
     /// Finds out what other layers hold of this one: once per layer, before anything of it is fetched.
@@ -49,19 +46,18 @@ impl Dedup {
         if layer.has_looked_for_duplicates() {
             return;
         }
-        let (store, trust, task, began) =
-            (self.store.clone(), self.trust.clone(), layer.clone(), Instant::now());
+        let (context, task, began) = (self.context.clone(), layer.clone(), Instant::now());
         let found = tokio::task::spawn_blocking(move || {
-            if !trust.vouches_for(&task).unwrap_or(false) {
+            if !context.parts.trust.vouches_for(&task).unwrap_or(false) {
                 task.forgo_duplicates();
                 return 0;
             }
-            store.find_duplicates(&task).unwrap_or(0)
+            context.store.find_duplicates(&task).unwrap_or(0)
         });
         let found = found.await.unwrap_or(0);
         let us = began.elapsed().as_micros() as u64;
         tracing::debug!(layer = %layer.digest(), found, us, "searched the cached layers for chunks that this layer can reuse");
-        if found > 0 && self.background {
+        if found > 0 && self.context.parts.config.background {
             self.take_soon(layer, Urgency::AfterStarts);
         }
     }

@@ -70,7 +70,7 @@ impl FetchLoop {
                 self.entries.get(&pack.layer).is_some_and(|it| !self.context.counts_on(&it.layer, *number))
             });
             self.tell(pack.layer, TaskEvent::Absent(discarded.clone()));
-            if self.context.background {
+            if self.context.parts.config.background {
                 self.tell(pack.layer, TaskEvent::Wanted(Lane::Background, discarded));
             }
         }

@@ -6,20 +6,18 @@ use d7y_transfer::{AccessKey, Client};
 use d7y_types::{Lane, PackId, TaskId};
 
 use super::FetchLoop;
-use super::context::stock;
-use super::handle::{FetchError, Job, ReadKind, Work};
+use super::handle::{FetchError, ReadKind, Work};
 use crate::clock;
 
 impl FetchLoop {
     pub(super) fn carry_out(&mut self, action: Action) {
+        let cluster = &self.context.parts.cluster;
         match action {
-            Action::Want(task) => self.context.cluster.want(task),
-            Action::Forget(task) => self.context.cluster.forget(task),
-            Action::Complain(task, parent) => self.context.cluster.complain(task, &parent, None),
-            Action::Accuse(task, parent, charge) => {
-                self.context.cluster.complain(task, &parent, Some(charge))
-            }
-            Action::Offer(task, offer) => self.context.cluster.offer(task, offer),
+            Action::Want(task) => cluster.want(task),
+            Action::Forget(task) => cluster.forget(task),
+            Action::Complain(task, parent) => cluster.complain(task, &parent, None),
+            Action::Accuse(task, parent, charge) => cluster.complain(task, &parent, Some(charge)),
+            Action::Offer(task, offer) => cluster.offer(task, offer),
             Action::Holders(task, parents) => {
                 let inquirers = self.inquirers.remove(&task).into_iter().flatten();
                 inquirers.for_each(|reply| drop(reply.send(parents.clone())));
@@ -64,7 +62,7 @@ impl FetchLoop {
             }
             Action::TakeStock => self.take_stock(),
             Action::Resign(task) => {
-                self.context.cluster.announce(task, State::Failed);
+                cluster.announce(task, State::Failed);
                 if let Some(entry) = self.entries.get(&task) {
                     self.context.announce(&entry.layer);
                 }
@@ -72,7 +70,7 @@ impl FetchLoop {
             Action::LetGo(task) => self.let_go(task),
             Action::Errand(task, errand) => {
                 if let Some(entry) = self.entries.get(&task) {
-                    (self.begin)(Job { layer: entry.layer.clone(), work: Work::Errand(errand) });
+                    (self.begin)(entry.layer.clone(), Work::Errand(errand));
                 }
             }
             // Taken where their events are fed, which have what they need.
@@ -115,7 +113,7 @@ impl FetchLoop {
         let Some(waiter) = self.waiters.remove(&reader) else { return };
         // The wait for a whole file says nothing about the latency of reads.
         if !matches!(waiter.kind, ReadKind::Stored(_)) {
-            self.context.metrics.waited(clock::now().since(waiter.since).as_secs_f64());
+            self.context.parts.metrics.waited(clock::now().since(waiter.since).as_secs_f64());
         }
         let _ = waiter.reply.send(Ok(waiter.brought));
     }
@@ -132,7 +130,7 @@ impl FetchLoop {
         let evicted = self.entries.iter().filter(|(_, entry)| !self.context.store.holds(&entry.layer));
         let evicted: Vec<_> = evicted.map(|(task, _)| *task).collect();
         evicted.into_iter().for_each(|task| self.tell(task, TaskEvent::Evicted));
-        let stocks = self.entries.iter().map(|(task, entry)| (*task, stock(&entry.layer, self.context.role)));
+        let stocks = self.entries.iter().map(|(task, entry)| (*task, self.context.stock(&entry.layer)));
         self.feed(Event::Stock(stocks.collect()));
     }
 

@@ -62,11 +62,6 @@ pub fn unreadable(error: StoreError) -> FetchError {
 }
 
 /// Work that the core wants done for a task, and that takes time.
-pub struct Job {
-    pub layer: Arc<Layer>,
-    pub work: Work,
-}
-
 pub enum Work {
     Errand(Errand),
     /// Reads the origin again.
@@ -187,8 +182,8 @@ impl Fetcher {
         (Self(send), commands)
     }
 
-    pub(super) fn commands(&self) -> mpsc::Sender<Command> {
-        self.0.clone()
+    pub(super) fn commands(&self) -> &mpsc::Sender<Command> {
+        &self.0
     }
 
     pub async fn feed(&self, event: Event) {
@@ -236,10 +231,9 @@ impl Fetcher {
         self.send(Command::Add(layer, Interest::ReadAlone)).await;
     }
 
-    /// A piece that came from the origin was kept, or could not be. Blocks.
-    pub fn settled_from_origin(&self, layer: &Arc<Layer>, number: u32, uncached: Option<Bytes>) {
-        let (layer, outcome) = (layer.clone(), uncached.map_or(Settled::Kept, Settled::Uncached));
-        let _ = self.0.blocking_send(Command::Settled { from: None, layer, number, outcome });
+    /// A piece was kept, or could not be. It came from the origin unless `from` names a parent. Blocks.
+    pub(crate) fn settled(&self, from: Option<ParentId>, layer: Arc<Layer>, number: u32, outcome: Settled) {
+        let _ = self.0.blocking_send(Command::Settled { from, layer, number, outcome });
     }
 
     /// The reason why nobody who has read the task's origin again since then has filled it.

@@ -8,7 +8,6 @@ use d7y_peer_core::policy::{PARENT_GREETS, REDIALS};
 use d7y_peer_core::{Event, LinkEvent, Parent, ParentId};
 use d7y_transfer::{Client, Connection};
 use d7y_types::{Moment, PackId};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::context::FetchContext;
@@ -20,7 +19,6 @@ pub(super) struct Links {
     connected: HashMap<ParentId, Link>,
     /// One task per link; they end with the loop.
     tasks: JoinSet<()>,
-    commands: mpsc::Sender<Command>,
 }
 
 pub(super) struct Link {
@@ -31,8 +29,8 @@ pub(super) struct Link {
 }
 
 impl Links {
-    pub fn new(context: Arc<FetchContext>, commands: mpsc::Sender<Command>) -> Self {
-        Self { context, connected: HashMap::new(), tasks: JoinSet::new(), commands }
+    pub fn new(context: Arc<FetchContext>) -> Self {
+        Self { context, connected: HashMap::new(), tasks: JoinSet::new() }
     }
 
     pub fn get(&self, link: ParentId) -> Option<&Link> {
@@ -48,7 +46,7 @@ impl Links {
     }
 
     pub fn dial(&mut self, link: ParentId, parent: Parent) {
-        self.tasks.spawn(attend(link, parent, self.context.clone(), self.commands.clone()));
+        self.tasks.spawn(attend(link, parent, self.context.clone()));
     }
 
     /// Takes in the end of dialling; gives the id of the peer that has answered.
@@ -76,8 +74,9 @@ impl Links {
     }
 
     fn count(&self) {
-        self.context.metrics.connected_parents.set(self.connected.len() as i64);
-        self.context.metrics.tally.set_parents(self.connected.values().map(|link| link.parent.clone()));
+        let metrics = &self.context.parts.metrics;
+        metrics.connected_parents.set(self.connected.len() as i64);
+        metrics.tally.set_parents(self.connected.values().map(|link| link.parent.clone()));
     }
 }
 
@@ -96,16 +95,16 @@ async fn dial(address: &str, me: &Identity) -> Option<(Client, Connection)> {
 }
 
 /// Connects to a parent and passes on what it says until the connection ends, or the loop drops the client.
-async fn attend(link: ParentId, parent: Parent, context: Arc<FetchContext>, commands: mpsc::Sender<Command>) {
-    let address = parent.address.clone();
-    let Some((client, connection)) = dial(&address, &context.identity).await else {
-        return drop(commands.send(Command::Event(Event::Link(link, LinkEvent::Unreachable))).await);
+async fn attend(link: ParentId, parent: Parent, context: Arc<FetchContext>) {
+    let (FetchContext { parts, fetcher, width, .. }, address) = (&*context, parent.address.clone());
+    let Some((client, connection)) = dial(&address, &parts.identity).await else {
+        return fetcher.feed(Event::Link(link, LinkEvent::Unreachable)).await;
     };
-    let _ = commands.send(Command::Dialled { link, parent, client }).await;
+    fetcher.send(Command::Dialled { link, parent, client }).await;
     let wrap = |said, reservation| Command::Said { link, said, reservation };
-    let connection = connection.within(context.download.clone()).widened(&context.width, address.to_string());
-    if let Err(error) = connection.run(&commands, wrap).await {
+    let connection = connection.within(parts.rates.download.clone()).widened(width, address.to_string());
+    if let Err(error) = connection.run(fetcher.commands(), wrap).await {
         tracing::debug!(%address, error = chain(&error), "the connection to a parent peer ended");
     }
-    let _ = commands.send(Command::Event(Event::Link(link, LinkEvent::Lost))).await;
+    fetcher.feed(Event::Link(link, LinkEvent::Lost)).await;
 }

@@ -25,7 +25,7 @@ use self::context::FetchContext;
 pub(crate) use self::context::inventory_state;
 pub(crate) use self::handle::Fetcher;
 pub use self::handle::{Brought, FetchError, Giver, Uncached};
-use self::handle::{Command, Interest, Job, MAX_COMMANDS, ReadKind, Wanted, Work, unreadable};
+use self::handle::{Command, Interest, MAX_COMMANDS, ReadKind, Wanted, Work, unreadable};
 use self::links::Links;
 use self::spans::Seekable;
 use crate::clock;
@@ -43,12 +43,14 @@ struct FetchLoop {
     inquirers: HashMap<TaskId, Vec<oneshot::Sender<Vec<Parent>>>>,
     /// An event has been applied since the last tick.
     is_to_tick: bool,
-    commands: mpsc::Sender<Command>,
     /// Requests to origins; they end with the loop.
     span_reads: JoinSet<()>,
-    begin: Box<dyn Fn(Job) + Send>,
+    begin: Begin,
     file_readers: FileReaders,
 }
+
+/// Starts a job in a task of its own.
+type Begin = Box<dyn Fn(Arc<Layer>, Work) + Send>;
 
 struct Entry {
     layer: Arc<Layer>,
@@ -74,11 +76,11 @@ struct Waiter {
 }
 
 impl FetchLoop {
-    /// `begin` starts a job in a task of its own.
-    fn new(context: Arc<FetchContext>, fetcher: &Fetcher, begin: impl Fn(Job) + Send + 'static) -> Self {
+    fn new(context: Arc<FetchContext>, begin: Begin) -> Self {
+        let (name, config) = (context.parts.identity.name().clone(), context.parts.config);
         Self {
-            links: Links::new(context.clone(), fetcher.commands()),
-            core: Core::new(context.identity.name().clone(), context.role, context.policy),
+            links: Links::new(context.clone()),
+            core: Core::new(name, config.role(), config.policy()),
             context,
             entries: HashMap::new(),
             waiters: HashMap::new(),
@@ -86,9 +88,8 @@ impl FetchLoop {
             openings: HashMap::new(),
             inquirers: HashMap::new(),
             is_to_tick: false,
-            commands: fetcher.commands(),
             span_reads: JoinSet::new(),
-            begin: Box::new(begin),
+            begin,
             file_readers: FileReaders::default(),
         }
     }
@@ -119,8 +120,8 @@ impl FetchLoop {
     fn tick(&mut self) {
         self.is_to_tick = false;
         self.core.apply(Event::Tick, clock::now()).into_iter().for_each(|action| self.carry_out(action));
-        self.context.metrics.hedged_chunks.inc_by(self.core.take_hedged());
-        self.context.metrics.waiting_reads.set(self.waiters.len() as i64);
+        self.context.parts.metrics.hedged_chunks.inc_by(self.core.take_hedged());
+        self.context.parts.metrics.waiting_reads.set(self.waiters.len() as i64);
     }
 
     fn feed(&mut self, event: Event) {
@@ -190,20 +191,16 @@ impl FetchLoop {
         asker: Arc<str>,
         first: Option<u32>,
     ) -> Result<(), OpenFailure> {
-        let (stock, mut answer) = (context::stock(&layer, self.context.role), Ok(()));
+        let (stock, mut answer) = (self.context.stock(&layer), Ok(()));
         if !stock.is_whole {
             // Without its table the core declines.
             let _ = self.know(&layer);
         }
-        for action in self
-            .core
-            .apply(Event::Task(layer.digest(), TaskEvent::AskedToRead { asker, first, stock }), clock::now())
-        {
+        let asked = TaskEvent::AskedToRead { asker, first, stock };
+        for action in self.core.apply(Event::Task(layer.digest(), asked), clock::now()) {
             match action {
                 Action::Reply(reply) => answer = reply,
-                Action::Errand(_, errand) => {
-                    (self.begin)(Job { layer: layer.clone(), work: Work::Errand(errand) })
-                }
+                Action::Errand(_, errand) => (self.begin)(layer.clone(), Work::Errand(errand)),
                 other => self.carry_out(other),
             }
         }
@@ -212,17 +209,15 @@ impl FetchLoop {
 
     /// The slot is given back unless the core has the origin read.
     fn has_slot(&mut self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
-        let (stock, mut wanted) = (context::stock(&layer, self.context.role), None);
-        for action in
-            self.core.apply(Event::Task(layer.digest(), TaskEvent::Slot { has_waited, stock }), clock::now())
-        {
+        let (event, mut wanted) = (TaskEvent::Slot { has_waited, stock: self.context.stock(&layer) }, None);
+        for action in self.core.apply(Event::Task(layer.digest(), event), clock::now()) {
             match action {
                 Action::ReadOrigin(_, pieces) => wanted = Some(pieces),
                 other => self.carry_out(other),
             }
         }
         if let Some(pieces) = wanted {
-            (self.begin)(Job { layer, work: Work::Read { slot, pieces } });
+            (self.begin)(layer, Work::Read { slot, pieces });
         }
     }
 
@@ -281,18 +276,9 @@ impl FetchLoop {
             return drop(reply.send(Ok(Brought::default())));
         }
         self.last_reader += 1;
-        let reader = ReaderId(self.last_reader);
-        self.waiters.insert(
-            reader,
-            Waiter {
-                task: layer.digest(),
-                kind,
-                brought: Brought::default(),
-                reply,
-                since: clock::now(),
-                caller,
-            },
-        );
+        let (task, reader) = (layer.digest(), ReaderId(self.last_reader));
+        let waiter = Waiter { task, kind, brought: Brought::default(), reply, since: clock::now(), caller };
+        self.waiters.insert(reader, waiter);
         let read = match kind {
             ReadKind::Pieces => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
             ReadKind::Stored(lane) => TaskEvent::Read { reader, lane, pieces },
@@ -300,7 +286,7 @@ impl FetchLoop {
         };
         self.note_reader(layer, kind);
         self.order_if_ahead(layer, kind);
-        self.tell(layer.digest(), read);
+        self.tell(task, read);
     }
 
     /// Makes the core know this very entry of the store.

@@ -1,14 +1,12 @@
 //! The words of parents as events, and the way of a piece from its frame to its readers.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use d7y_peer_core::{Arrival, Bits, Event, LinkEvent, ParentId, TaskEvent};
 use d7y_store::Layer;
 use d7y_transfer::{Event as Said, Reservation};
 use d7y_types::PackId;
 
-use super::handle::{Command, Giver, ReadKind};
+use super::handle::{Giver, ReadKind};
 use super::{Entry, FetchLoop};
 use crate::metrics::Source;
 use crate::pipeline::{self, Settled};
@@ -50,12 +48,10 @@ impl FetchLoop {
             Arrival::Kept | Arrival::Frame if !layer.may_announce(piece) => {}
             Arrival::Kept | Arrival::Frame => self.context.haves.announce(layer.pack(), piece),
             Arrival::Uncached => {
-                self.context.metrics.store_full.inc();
-                self.context.metrics.tally.note_obstacle(
-                    layer.digest(),
-                    "the store is full or cannot be written".into(),
-                    false,
-                );
+                let (metrics, cause) =
+                    (&self.context.parts.metrics, "the store is full or cannot be written");
+                metrics.store_full.inc();
+                metrics.tally.note_obstacle(layer.digest(), cause.into(), false);
             }
             Arrival::Rejected => {}
         }
@@ -94,11 +90,12 @@ impl FetchLoop {
         // One of another length is refused in its turn, and takes no memory until then.
         let frame = if frame.len() == chunk.frame_bytes as usize { frame } else { Bytes::new() };
         let source = if from.parent.seed { Source::seed } else { Source::node };
-        let (layer, store, metrics) =
-            (Arc::clone(&entry.layer), self.context.store.clone(), self.context.metrics.clone());
-        let (commands, is_far) = (self.commands.clone(), self.core.is_far(pack.layer, link));
-        self.context.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
-            let outcome = pipeline::keep_from_peer(&store, &layer, number, &chunk, &frame);
+        let (layer, context) = (entry.layer.clone(), self.context.clone());
+        let is_far = self.core.is_far(pack.layer, link);
+        self.context.reads.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
+            let (store, metrics) = (&context.store, &context.parts.metrics);
+            let outcome =
+                pipeline::keep(&chunk, &frame, |data| store.keep_from_peer(&layer, number, &frame, data));
             drop((frame, reservation));
             match outcome {
                 Settled::Rejected => metrics.rejected(source),
@@ -107,7 +104,7 @@ impl FetchLoop {
                     metrics.cross_zone_bytes.inc_by(if is_far { wire_bytes } else { 0 });
                 }
             }
-            let _ = commands.blocking_send(Command::Settled { from: Some(link), layer, number, outcome });
+            context.fetcher.settled(Some(link), layer, number, outcome);
         });
     }
 }

@@ -5,76 +5,63 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::tasks::Tasks;
 use d7y_peer_core::policy::TURN_CHUNKS;
 use d7y_store::{Layer, StoreError};
-use tokio::sync::Semaphore;
 
 use crate::failure::OpenFailure;
 use crate::fetch::context::FetchContext;
-use crate::fetch::handle::{Command, Fetcher, Interest};
+use crate::fetch::handle::{Command, Interest};
 use crate::stored::on_disk;
 
-#[derive(Clone)]
-pub struct Rechecker {
-    pub context: Arc<FetchContext>,
-    pub fetcher: Fetcher,
-    pub tasks: Tasks,
-    /// One thread of hashing leaves the others to readers.
-    pub turn: Arc<Semaphore>,
-}
-
-impl Rechecker {
+impl FetchContext {
     /// Sees to it that all that earlier boots claim of a layer is confirmed or withdrawn.
-    pub fn start(&self, layer: &Arc<Layer>) {
+    pub fn begin_recheck(self: &Arc<Self>, layer: &Arc<Layer>) {
         if !layer.recheck().begin() {
             return;
         }
         let (this, layer) = (self.clone(), layer.clone());
-        self.tasks
-            .background("recheck a layer", async move { this.recheck(&layer, std::future::ready).await });
+        let recheck = async move { this.recheck(&layer, std::future::ready).await };
+        self.parts.tasks.background("recheck a layer", recheck);
     }
 
     /// Awaits `rest` after each turn, with the time that the turn took.
     pub async fn recheck<F: Future>(&self, layer: &Arc<Layer>, rest: impl Fn(Duration) -> F) {
         let (claimed, missing) = (layer.recheck().claimed(), layer.missing_chunks());
         for numbers in claimed.chunks(TURN_CHUNKS) {
-            let turn = self.turn.acquire().await.expect("never closed");
+            let turn = self.hashing.acquire().await.expect("never closed");
             let (began, has_work) =
                 (Instant::now(), numbers.iter().any(|number| layer.recheck().is_claimed(*number)));
-            let (store, hashed) = (self.context.store.clone(), numbers.to_vec());
-            if !self
-                .on_disk(layer, move |layer| {
-                    hashed.into_iter().try_for_each(|number| store.verify_claimed(layer, number))
-                })
-                .await
-            {
+            let (store, hashed) = (self.store.clone(), numbers.to_vec());
+            let verify = move |layer: &Layer| {
+                hashed.into_iter().try_for_each(|number| store.verify_claimed(layer, number))
+            };
+            if !self.recheck_step(layer, verify).await {
                 return;
             }
             drop(turn);
             let shareable = numbers.iter().filter(|number| layer.shareable().get(**number));
-            shareable.for_each(|number| self.context.haves.announce(layer.pack(), *number));
+            shareable.for_each(|number| self.haves.announce(layer.pack(), *number));
             if has_work {
                 rest(began.elapsed()).await;
             }
         }
-        if !self.context.store.holds(layer) {
+        if !self.store.holds(layer) {
             return;
         }
         if layer.missing_chunks() > missing {
             tracing::warn!(layer = %layer.digest(), "cached layer data was lost in a reboot; it will be downloaded again");
         }
         tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the cached layer data that was written before the reboot");
-        self.context.announce(layer);
+        self.announce(layer);
         if !(layer.readable().is_full() && layer.shareable().is_full()) {
-            let background = self.context.background && !layer.readable().is_full();
+            let background = self.parts.config.background && !layer.readable().is_full();
             self.fetcher.send(Command::Add(layer.clone(), Interest::Recount { background })).await;
         }
-        self.on_disk(layer, |layer| layer.recheck().end()).await;
+        self.recheck_step(layer, |layer| layer.recheck().end()).await;
     }
 
     /// Returns false if the work has failed, or the layer has been evicted.
-    async fn on_disk(
+    async fn recheck_step(
         &self,
         layer: &Arc<Layer>,
         work: impl FnOnce(&Layer) -> Result<(), StoreError> + Send + 'static,
@@ -83,6 +70,6 @@ impl Rechecker {
         let warn = |failure: OpenFailure| {
             tracing::warn!(layer = %task, error = failure.message, "failed to verify a layer after a reboot");
         };
-        self.context.store.holds(layer) && on_disk(move || work(&held)).await.map_err(warn).is_ok()
+        self.store.holds(layer) && on_disk(move || work(&held)).await.map_err(warn).is_ok()
     }
 }

@@ -9,7 +9,6 @@ use d7y_store::Layer;
 use d7y_types::{FailureCode, Lane, OpenFailure, TaskId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use tokio::sync::mpsc;
 
 use super::context::FetchContext;
 use super::handle::{Command, SpanCommand};
@@ -28,8 +27,8 @@ pub(super) struct Seekable {
 
 impl FetchLoop {
     pub(super) fn load_spans(&self, layer: &Arc<Layer>) {
-        let (layer, commands) = (layer.clone(), self.commands.clone());
-        self.context.workers.take(true, move || match layer.spans() {
+        let (layer, commands) = (layer.clone(), self.context.fetcher.commands().clone());
+        self.context.reads.workers.take(true, move || match layer.spans() {
             Ok(mut table) => {
                 let trace = layer.published_trace();
                 let has_trace = trace.is_recorded() || !table.prefetch.is_empty();
@@ -86,23 +85,18 @@ impl FetchLoop {
         let Some(table) = entry.seekable.table.clone() else { return };
         let (offset, bytes) = (read.span.range.offset, read.span.range.length);
         tracing::debug!(layer = %read.task, lane = ?read.lane, offset, bytes, "reading a range of a layer from the origin");
-        let context = self.context.clone();
-        let reply = Reply {
-            layer: entry.layer.clone(),
-            chunks: entry.chunks.clone(),
-            context: self.context.clone(),
-            commands: self.commands.clone(),
-            table,
-        };
+        let (layer, chunks, context) = (entry.layer.clone(), entry.chunks.clone(), self.context.clone());
+        let reply = Reply { layer, chunks, table, context: context.clone() };
         self.span_reads.spawn(async move {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
-            match context.ranges.read_anywhere(reply.layer.reference(), blob, read.span.range).await {
+            match context.reads.read_anywhere(reply.layer.reference(), blob, read.span.range).await {
                 Ok(BlobPart { bytes, is_from_storage }) => {
                     read.is_from_storage = is_from_storage;
-                    reply.settle(read, bytes, &context.workers);
+                    reply.settle(read, bytes, &context.reads.workers);
                 }
                 Err(failure) => {
-                    context.workers.take(true, move || reply.end(read.pieces.clone(), read, Err(failure)))
+                    let end = move || reply.end(read.pieces.clone(), read, Err(failure));
+                    context.reads.workers.take(true, end)
                 }
             }
         });
@@ -115,7 +109,6 @@ struct Reply {
     chunks: Arc<[Chunk]>,
     table: Arc<Spans>,
     context: Arc<FetchContext>,
-    commands: mpsc::Sender<Command>,
 }
 
 /// A range whose chunks are with the workers. The worker that finishes last ends the read.
@@ -170,25 +163,20 @@ impl Reply {
     }
 
     fn end(self, failed: Vec<u32>, read: SpanRead, outcome: Result<(), OpenFailure>) {
-        let _ = self
-            .commands
-            .blocking_send(Command::Spans(self.layer, SpanCommand::Ended { read, failed, outcome }));
+        let ended = Command::Spans(self.layer, SpanCommand::Ended { read, failed, outcome });
+        let _ = self.context.fetcher.commands().blocking_send(ended);
     }
 
     /// False for bytes that are not the chunk's.
     fn settle_chunk(&self, number: u32, frame: &[u8]) -> bool {
-        let outcome =
-            pipeline::keep(&self.context.store, &self.layer, number, &self.chunks[number as usize], frame);
+        let (layer, FetchContext { parts, store, fetcher, .. }) = (&self.layer, &*self.context);
+        let keep = |data: &[u8]| store.keep(layer, number, frame, data);
+        let outcome = pipeline::keep(&self.chunks[number as usize], frame, keep);
         if matches!(outcome, Settled::Rejected) {
-            self.context.metrics.rejected(Source::origin);
+            parts.metrics.rejected(Source::origin);
             return false;
         }
-        let _ = self.commands.blocking_send(Command::Settled {
-            from: None,
-            layer: self.layer.clone(),
-            number,
-            outcome,
-        });
+        fetcher.settled(None, layer.clone(), number, outcome);
         true
     }
 }

@@ -1,40 +1,48 @@
-use std::time::Duration;
-
+use d7y_chassis::{Shutdown, ShutdownConfig, Tasks};
 use d7y_identity::Identity;
-use d7y_types::Role;
+use d7y_origin::{Origin, OriginConfig};
 
 use super::*;
 use crate::cluster::Cluster;
-use crate::content::names::Names;
-use crate::content::ranges::Ranges;
+use crate::cluster::seeds::SeedBook;
+use crate::config::{EngineConfig, EngineParts, PrivateContent};
+use crate::content::OriginReads;
 use crate::pipeline::Settled;
 use crate::testing::TestStore;
+use crate::trust::{Trust, TrustConfig};
 
 fn fetch_loop(store: &TestStore) -> FetchLoop {
-    let origin = Arc::new(d7y_origin::Origin::new(d7y_origin::OriginConfig::default()).unwrap());
-    let ranges = Ranges {
-        origin,
-        names: Arc::new(Names::default()),
+    let (identity, keys) = (Identity::unencrypted("test"), tempfile::tempdir().unwrap());
+    let trust = TrustConfig {
+        signing_key: "",
+        signing_key_file: &keys.path().join("index.key"),
+        public_keys: &[],
+        files_of_anybody: false,
+        published: &[],
+    };
+    let discovered = watch::channel(Default::default()).1;
+    let parts = EngineParts {
+        config: EngineConfig {
+            seed: false,
+            reachable: false,
+            background: true,
+            origin_fallback_after: Duration::from_secs(10),
+            zstd_level: 1,
+            layer_connections: None,
+            private_content: PrivateContent::Proven,
+            proof_lifetime: Duration::from_secs(60),
+        },
+        trust: Arc::new(Trust::set_up(&trust, identity.clone(), keys.path()).unwrap()),
+        origin: Arc::new(Origin::new(OriginConfig::default()).unwrap()),
+        cluster: Arc::new(Cluster::new(Arc::default())),
+        seeds: Arc::new(SeedBook::new(identity.clone(), "test:4000".into(), Vec::new(), discovered)),
         metrics: Arc::default(),
         rates: Arc::default(),
-        with_metadata: Arc::default(),
+        tasks: Tasks::new(Shutdown::new(ShutdownConfig::default())),
+        identity,
     };
-    let context = FetchContext {
-        background: true,
-        workers: crate::pipeline::Workers::new(Default::default()),
-        policy: d7y_peer_core::Policy { patience: Duration::from_secs(10) },
-        ranges,
-        download: d7y_transfer::Throttle::default(),
-        width: d7y_transfer::ParentWidth::new(Identity::unencrypted("test")),
-        identity: Identity::unencrypted("test"),
-        store: store.store.clone(),
-        metrics: Arc::default(),
-        haves: Arc::default(),
-        engaged: context::Engaged::default(),
-        cluster: Arc::new(Cluster::new(Arc::default())),
-        role: Role::Node,
-    };
-    FetchLoop::new(Arc::new(context), &Fetcher::new().0, |_| {})
+    let context = FetchContext::new(&parts, &OriginReads::new(&store.store, &parts), Fetcher::new().0);
+    FetchLoop::new(context, Box::new(|_, _| {}))
 }
 
 #[test]

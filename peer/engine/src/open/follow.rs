@@ -105,7 +105,7 @@ impl Upstream {
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
         let (relay, index_only) = (self.relay(content), !content.is_verbatim());
         // Where the line branches, the parent would otherwise send its second follower on to its first.
-        let relay = relay.filter(|_| !reporter.is_placed_behind(&parent.address));
+        let relay = relay.filter(|_| reporter.current().placed_behind.as_ref() != Some(&parent.address));
         let supplies = parent.seed && can_be_supplied(content);
         let open = Open { from, grant, relay, index_only, supplies, ..self.open_in_zone(content).await };
         let connected = self.pool.open(&*parent.address, &open, key, PARENT_GREETS).await;
@@ -127,7 +127,8 @@ impl Upstream {
         let staging = staged.staging.clone();
         let (reads, identity) = (self.reads.clone(), self.parts.identity.clone());
         let early = EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key };
-        reporter.fetches_early(early.into_pieces(&staging));
+        let early = early.into_pieces(&staging);
+        reporter.update(|progress| progress.early = early);
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
         let is_free = key.is_none() && stream.asks_for_tickets();
         reporter.came(|| provenance(content, key, &stream, staging.is_empty()));
@@ -215,9 +216,9 @@ impl Upstream {
                 }
                 Opened::OtherZone => staged.is_from_other_zone = true,
                 Opened::Width(_) => {}
-                Opened::OneConnection => reporter.note_one_connection(),
+                Opened::OneConnection => reporter.update(|progress| progress.had_one_connection = true),
                 Opened::Queued => reporter.queued(),
-                Opened::Downloaded { kib } => reporter.parent_has(u64::from(kib) << 10),
+                Opened::Downloaded { kib } => reporter.update(|it| it.parent_bytes = u64::from(kib) << 10),
                 Opened::Working => {
                     self.tell(*task, Headway::Sign(Sign::Working)).await;
                     reporter.working();
@@ -227,16 +228,15 @@ impl Upstream {
                     reporter.parent_supplied();
                 }
                 Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
-                    return Err(gives_up(
-                        "the download would pass through too many peers that are all still waiting for it",
-                    )
-                    .into());
+                    let problem =
+                        "the download would pass through too many peers that are all still waiting for it";
+                    return Err(gives_up(problem).into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
                 Opened::Seal { pieces, seal } => staged.prove(&self.reads.trust, pieces, seal),
                 Opened::Index(sealed) => return Ok(sealed),
                 Opened::Elsewhere(address) => {
-                    reporter.placed_behind(&address);
+                    reporter.update(|progress| progress.placed_behind = Some(address.as_str().into()));
                     return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
                 }
                 Opened::Failed { code, message } => {

@@ -14,7 +14,7 @@ use super::openings::Join;
 use crate::content::names::Asker;
 use crate::failure::{OpenFailure, internal};
 use crate::progress::reporter::Reporter;
-use crate::progress::{self, Open, Outcome};
+use crate::progress::{self, Outcome};
 use crate::stored::digest_of;
 
 /// The name of the mark that a seed leaves beside a copy that it has hashed and pinned. No repository has this name.
@@ -41,7 +41,7 @@ impl Opener {
             }
             this.openings.end(task, &reporter, kept.map_or_else(Outcome::Failed, Outcome::Ready));
         });
-        Open::Following(progress).ready().await.map(drop)
+        progress::outcome(progress).await.map(drop)
     }
 
     fn keep_import(
@@ -99,10 +99,8 @@ impl Opener {
             let check = move || {
                 let task = replica.upgrade()?;
                 if is_sound(&task) {
-                    let pinned = task
-                        .retain()
-                        .and_then(|()| task.sync())
-                        .and_then(|()| store.mark_proven(&task, PINNED));
+                    let kept = task.retain().and_then(|()| task.sync());
+                    let pinned = kept.and_then(|()| store.mark_proven(&task, PINNED));
                     let warn = |error: &StoreError| tracing::warn!(task = %task.digest(), %error, "failed to pin the copy of an imported file");
                     return pinned.inspect_err(warn).ok();
                 }

@@ -30,20 +30,19 @@ use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
 use d7y_transfer::OpenPool;
 use d7y_types::{Content, FailureCode, Sha256Digest, TaskId};
-use tokio::sync::watch;
 
 use self::follow::Upstream;
 use self::openings::{Join, Openings};
 use self::unshared::Unshared;
 use crate::access::Access;
 use crate::config::EngineParts;
-use crate::content::names::{Asker, Names};
+use crate::content::names::Asker;
 use crate::content::{IsAlive, OriginReads, RecentTasks, blob_of, is_guarded, is_local};
 use crate::failure::{OpenFailure, passing, unavailable};
 use crate::fetch::downloader::Downloader;
 use crate::metrics::opened;
 use crate::progress::reporter::Reporter;
-use crate::progress::{self, Open, Outcome, Progress, RunningOpening, Supply};
+use crate::progress::{Open, Outcome, RunningOpening, Supply};
 use crate::stored;
 
 pub struct Opener {
@@ -52,12 +51,11 @@ pub struct Opener {
     access: Arc<Access>,
     downloader: Arc<Downloader>,
     origin_reads: OriginReads,
-    names: Arc<Names>,
     upstream: Upstream,
     openings: Openings,
     /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
     mirrored_blobs: Arc<RecentTasks>,
-    /// The layers whose [`Progress::had_one_connection`] was set.
+    /// The layers whose `Progress::had_one_connection` was set.
     had_one_connection: RecentTasks,
     has_runtime_wanted_blob: AtomicBool,
     unshared: Unshared,
@@ -86,7 +84,6 @@ impl Opener {
             access: access.clone(),
             downloader: downloader.clone(),
             origin_reads: reads.clone(),
-            names: reads.names.clone(),
             upstream,
             openings: Openings::default(),
             mirrored_blobs: Arc::default(),
@@ -101,17 +98,13 @@ impl Opener {
     /// Opens a layer for this node's snapshotter, and waits for its index.
     pub async fn open_layer(self: &Arc<Self>, layer: &Content) -> Result<Arc<Layer>, OpenFailure> {
         loop {
-            let progress = match self.open(layer, Asker::Local).await? {
-                Open::Ready(ready) => return Ok(ready),
-                Open::Following(progress) => progress,
-            };
-            match progress::outcome(progress).await {
-                Outcome::Ready(ready) if layer.accepts(ready.content_digest()) => return Ok(ready),
+            match self.open(layer, Asker::Local).await?.ready().await {
+                Ok(ready) if layer.accepts(ready.content_digest()) => return Ok(ready),
                 // It was opened for another image, whose config has another diff ID.
-                Outcome::Ready(_) => {}
+                Ok(_) => {}
                 // The opening was already running, for another registry.
-                Outcome::Failed(_) if self.openings.failed_elsewhere(layer) => {}
-                Outcome::Failed(failure) => return Err(failure),
+                Err(_) if self.openings.failed_elsewhere(layer) => {}
+                Err(failure) => return Err(failure),
             }
         }
     }
@@ -148,7 +141,7 @@ impl Opener {
         file: &Content,
         access: FileAccess,
     ) -> Result<Open, OpenFailure> {
-        if self.names.note(file, Some(access)) {
+        if self.origin_reads.names.note(file, Some(access)) {
             self.forget_expiry(file);
             // A refusal of an earlier URL or login says nothing about this one.
             if self.store.peek(file.task()).is_some_and(|known| !known.readable().is_full()) {
@@ -181,11 +174,13 @@ impl Opener {
         let task = content.task();
         // An image can name any blob, and a client of the mirror any registry.
         let has_to_show = asker == Asker::Peer || content.claims_digest();
-        let is_new_name =
-            if asker == Asker::Peer { self.names.hear(content) } else { self.names.note(content, None) };
+        let names = &self.origin_reads.names;
+        let is_new_name = if asker == Asker::Peer { names.hear(content) } else { names.note(content, None) };
         if is_new_name {
             self.forget_expiry(content);
         }
+        let check =
+            || Open::Following(self.access.check_registry(content, asker, self.openings.running(task)));
         if let Some(known) = stored::load_intact(&self.store, task).await {
             if !is_as_named(&known, content) {
                 let problem = "the layer's content does not match the diff id in the image's config";
@@ -199,13 +194,11 @@ impl Opener {
                 }
                 self.downloader.engage(&known).await;
             }
-            return Ok(match !has_to_show || self.access.is_at_registry(&known, content) {
-                true => Open::Ready(known),
-                false => Open::Following(self.access.check_registry(content, asker, self.running(task))),
-            });
+            let is_shown = !has_to_show || self.access.is_at_registry(&known, content);
+            return Ok(if is_shown { Open::Ready(known) } else { check() });
         }
         if has_to_show && self.openings.is_read_elsewhere(content) {
-            return Ok(Open::Following(self.access.check_registry(content, asker, self.running(task))));
+            return Ok(check());
         }
         if asker == Asker::Peer && !self.parts.config.seed {
             let running = self.openings.running(task).map(Open::Following);
@@ -256,7 +249,7 @@ impl Opener {
             Ok(ready) => {
                 tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready, so its data can be read on demand");
                 self.count_plain_pull(&content);
-                if reporter.had_one_connection() {
+                if reporter.current().had_one_connection {
                     self.had_one_connection.add(task);
                 }
                 self.downloader.announce(&ready);
@@ -270,16 +263,15 @@ impl Opener {
                 Outcome::Ready(ready)
             }
             Err(failure) => {
+                let kind = self.kind_of(&content);
                 // Seeds usually have no login. If the node has no access either, it logs the warning.
-                if self.parts.config.seed
-                    && failure.code == FailureCode::Unauthorized
-                    && self.kind_of(&content) == Kind::Layer
+                if self.parts.config.seed && failure.code == FailureCode::Unauthorized && kind == Kind::Layer
                 {
                     tracing::info!(layer = %task, error = failure.message, "this seed has no access to a layer; no action is needed if the node that pulls it has access");
                 } else {
                     tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
                 }
-                let stays = self.kind_of(&content).keeps_lease(self.parts.config.role(), failure.code);
+                let stays = kind.keeps_lease(self.parts.config.role(), failure.code);
                 let state = if stays { State::None } else { State::Failed };
                 self.parts.cluster.announce(task, state);
                 self.parts.metrics.opened(opened::FAILED);
@@ -325,14 +317,13 @@ impl Opener {
 
     /// True while the failure of the task's last opening stands, if that failure is for good.
     pub fn is_lost(&self, task: TaskId) -> bool {
-        let refusals = self.running(task).map_or(0, |progress| progress.borrow().refused.0);
+        let refusals = self.openings.running(task).map_or(0, |progress| progress.borrow().refused.0);
         let has_seeds = !self.parts.seeds.of(task).is_empty();
         self.openings.failure(task).is_some_and(|failure| Signs::is_lost(failure.code, refusals, has_seeds))
     }
 
-    /// The progress of the task's opening, while it runs or its failure stands.
-    pub(crate) fn running(&self, task: TaskId) -> Option<watch::Receiver<Progress>> {
-        self.openings.running(task)
+    pub(crate) fn openings(&self) -> &Openings {
+        &self.openings
     }
 
     /// The downloads whose index is not in the store yet.
@@ -340,22 +331,8 @@ impl Opener {
         self.openings.downloads()
     }
 
-    pub(crate) fn is_opening(&self, task: TaskId) -> bool {
-        self.openings.is_running(task)
-    }
-
     pub(crate) fn is_here_or_coming(&self, task: TaskId) -> bool {
-        self.is_opening(task) || self.store.has(task)
-    }
-
-    /// Notes that no image of this node needs the task any more, so that its opening ends with its last follower.
-    pub(crate) fn release(&self, task: TaskId) {
-        self.openings.release(task);
-    }
-
-    /// Notes that the task's preheat was stopped, so that its opening ends as soon as no client waits for it.
-    pub(crate) fn stop(&self, task: TaskId) {
-        self.openings.stop(task);
+        self.openings.is_running(task) || self.store.has(task)
     }
 
     /// Takes the token that another peer lends, and forgets a denial that it may end.
@@ -369,13 +346,8 @@ impl Opener {
         &self.unshared
     }
 
-    /// Notes that the client of this blob reads the registry itself if this peer fails.
-    pub(crate) fn note_mirrored(&self, blob: TaskId) {
-        self.mirrored_blobs.add(blob);
-    }
-
-    pub(crate) fn mirrored_blobs(&self) -> Arc<RecentTasks> {
-        self.mirrored_blobs.clone()
+    pub(crate) fn mirrored_blobs(&self) -> &Arc<RecentTasks> {
+        &self.mirrored_blobs
     }
 
     /// Asks the task's seeds in turn to open it, until `replicas` of them have.

@@ -134,11 +134,11 @@ impl Opener {
         let Some(expiry) = reporter.while_working(self.access.origin_refusal(asked)).await else {
             return Ok(None);
         };
-        self.names.note_refusal(asked, &expiry);
+        self.origin_reads.names.note_refusal(asked, &expiry);
         let is_newer = |name: &Name| {
             name.refusal.is_none() && name.content != *asked && asked.is_at_same_place(&name.content)
         };
-        let newer = self.names.of(asked).into_iter().find(is_newer);
+        let newer = self.origin_reads.names.of(asked).into_iter().find(is_newer);
         newer.map(|name| Some(name.content)).ok_or(expiry)
     }
 
@@ -223,7 +223,8 @@ impl Opener {
             || self.openings.inherited.has_layer(content.task())
             || self.upstream.built_from_blobs.has(content.task());
         // What somebody else's image is called is no way to it, though this peer may be logged in there.
-        for name in self.names.of(content).into_iter().filter(|name| names::is_same(&name.content, content)) {
+        let known = self.origin_reads.names.of(content);
+        for name in known.into_iter().filter(|name| names::is_same(&name.content, content)) {
             if from_blob && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
                 self.parts.metrics.opened(opened::RECEIVED);
                 return Ok(ready);

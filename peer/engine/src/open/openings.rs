@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 
 use d7y_chassis::quotas::{Party, Quota, Quotas};
 use d7y_peer_core::{Signs, Word, policy};
-use d7y_types::FailureCode;
-use d7y_types::{Content, Sha256Digest};
+use d7y_types::{Content, FailureCode, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -110,6 +109,10 @@ impl Table {
         self.by_task.get(task)
     }
 
+    fn failed_elsewhere(&self, content: &Content) -> bool {
+        self.get(&content.task()).is_some_and(|it| it.failed_until.is_some() && !it.speaks_for(content))
+    }
+
     fn running(&self) -> usize {
         self.by_task.len() - self.failures.len()
     }
@@ -149,8 +152,7 @@ impl Openings {
     pub fn join(&self, content: &Content, asker: Asker) -> Result<Join, OpenFailure> {
         let (mut openings, task) = (self.table.lock(), content.task());
         openings.forget_failures(Instant::now());
-        if openings.get(&task).is_some_and(|known| known.failed_until.is_some() && !known.speaks_for(content))
-        {
+        if openings.failed_elsewhere(content) {
             openings.remove(task);
         }
         if let Some(opening) = openings.get(&task) {
@@ -163,8 +165,7 @@ impl Openings {
             return Ok(Join::Follow(opening.progress.clone()));
         }
         if openings.running() >= MAX_OPENINGS {
-            let problem = "this peer has too many downloads in progress; try again";
-            return Err(unavailable(problem));
+            return Err(unavailable("this peer has too many downloads in progress; try again"));
         }
         let (progress, reporter) = Reporter::new(asker == Asker::Local);
         let opening = Registered {
@@ -251,13 +252,10 @@ impl Openings {
 
     /// True when the layer was refused to somebody who asked for it elsewhere: then it is worth opening.
     pub fn failed_elsewhere(&self, content: &Content) -> bool {
-        let openings = self.table.lock();
-        openings
-            .get(&content.task())
-            .is_some_and(|opening| opening.failed_until.is_some() && !opening.speaks_for(content))
+        self.table.lock().failed_elsewhere(content)
     }
 
-    /// The opening that runs now, if one does.
+    /// The progress of the task's opening, while it runs or its failure stands.
     pub fn running(&self, layer: Sha256Digest) -> Option<watch::Receiver<Progress>> {
         self.table.lock().get(&layer).map(|opening| opening.progress.clone())
     }
@@ -276,6 +274,7 @@ impl Openings {
         }
     }
 
+    /// Notes that the task's preheat was stopped, so that its opening ends as soon as no client waits for it.
     pub fn stop(&self, task: Sha256Digest) {
         if let Some(opening) = self.table.lock().get(&task) {
             opening.preheat.send_replace(PreheatInterest::Stopped(tokio::time::Instant::now()));
@@ -311,11 +310,10 @@ impl Openings {
 
     pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
         let mut openings = self.table.lock();
+        let content = openings.get(&layer).map(|opening| &opening.content);
         // There is no origin to be spared, and the file may be imported the next moment.
-        let has_origin = openings.get(&layer).is_none_or(|opening| opening.content.has_origin());
-        let is_whole_blob = openings
-            .get(&layer)
-            .is_some_and(|it| !it.content.repository().is_empty() && !it.content.is_seekable());
+        let has_origin = content.is_none_or(Content::has_origin);
+        let is_whole_blob = content.is_some_and(|it| !it.repository().is_empty() && !it.is_seekable());
         match &outcome {
             // From now on the store has the layer.
             Outcome::Ready(_) => openings.remove(layer),

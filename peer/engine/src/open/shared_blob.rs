@@ -8,7 +8,6 @@ use d7y_types::{ByteRange, Content, FailureCode, FileRef, LayerRef};
 
 use super::Opener;
 use super::inherited::Inheritance;
-use crate::content::Parts;
 use crate::content::body::Stream;
 use crate::failure::OpenFailure;
 use crate::progress::reporter::Reporter;
@@ -60,7 +59,7 @@ impl Opener {
             let _slot = self.origin_reads.slots.shared.acquire(&layer.registry, &layer.repository).await;
             let blob = Content::File(FileRef::of_blob(layer));
             let parts = self.parts_of(layer).await?;
-            let failure = match self.origin_reads.read_copy(layer, reporter, Stream::Peers(parts)).await {
+            let failure = match self.origin_reads.read_copy(layer, reporter, parts).await {
                 Ok(ready) => {
                     if self.is_public_blob(&blob).await {
                         self.access.mark_public(&ready).await;
@@ -100,15 +99,12 @@ impl Opener {
             && layer.size <= self.store.usage().limit_bytes / COPIED_PART
     }
 
-    pub(crate) async fn parts_of(self: &Arc<Self>, layer: &LayerRef) -> Option<Parts> {
+    pub(crate) async fn parts_of(self: &Arc<Self>, layer: &LayerRef) -> Option<Stream> {
         let blob = Content::File(FileRef::of_blob(layer));
         let signs = self.signs_of(blob.task());
-        Parts::begin(
-            Sources::new(&self.store, &self.parts.rates, self).bytes(blob, ByteRange::new(0, layer.size)),
-            layer.size,
-            signs,
-        )
-        .await
+        let parts =
+            Sources::new(&self.store, &self.parts.rates, self).bytes(blob, ByteRange::new(0, layer.size));
+        Stream::from_peers(parts, layer.size, signs).await
     }
 
     /// True when a blob that was just read to its end is known to need no ticket. Its index comes a moment after its last piece.

@@ -48,9 +48,7 @@ impl FileDigest {
             drop(queue);
             handle.join().expect("hashing does not panic")
         });
-        let mut digest = Sha256Digest([0; 32]);
-        digest.0.copy_from_slice(hash.finish().as_ref());
-        digest
+        Sha256Digest(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
     /// `None` if the process can have no more threads.

@@ -23,26 +23,10 @@ pub use self::workers::Workers;
 use crate::failure::chain;
 
 /// The result of [`keep`].
-pub(crate) enum Settled {
+pub enum Settled {
     Kept,
     Uncached(Bytes),
     Rejected,
-}
-
-/// Decodes, verifies and stores a frame.
-pub(crate) fn keep(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, frame: &[u8]) -> Settled {
-    verify_and(chunk, frame, |data| store.keep(layer, number, frame, data))
-}
-
-/// The same for a frame that another peer has sent, and can send again.
-pub(crate) fn keep_from_peer(
-    store: &Store,
-    layer: &Layer,
-    number: u32,
-    chunk: &Chunk,
-    frame: &[u8],
-) -> Settled {
-    verify_and(chunk, frame, |data| store.keep_from_peer(layer, number, frame, data))
 }
 
 /// Blocks a thread of the runtime's blocking pool until the store may take the task's next piece.
@@ -53,9 +37,10 @@ pub(crate) fn wait_for_room(room: impl Future<Output = ()>) {
     }
 }
 
-fn verify_and(chunk: &Chunk, frame: &[u8], keep: impl FnOnce(&[u8]) -> Result<(), StoreError>) -> Settled {
+/// Decodes and verifies a frame, and has `write` store its data.
+pub fn keep(chunk: &Chunk, frame: &[u8], write: impl FnOnce(&[u8]) -> Result<(), StoreError>) -> Settled {
     let Ok(data) = d7y_store::verified(chunk, frame) else { return Settled::Rejected };
-    match keep(&data) {
+    match write(&data) {
         Ok(()) => Settled::Kept,
         Err(StoreError::Full(_)) => Settled::Uncached(Bytes::copy_from_slice(&data)),
         Err(error) => {
@@ -75,9 +60,9 @@ pub(crate) fn keep_verified(
     number: u32,
     frame: Option<&[u8]>,
     data: &[u8],
-) -> Result<Option<Bytes>, StoreError> {
+) -> Result<Settled, StoreError> {
     match store.keep_from_origin(layer, number, frame, data) {
-        Err(StoreError::Full(_)) => Ok(Some(Bytes::copy_from_slice(data))),
-        kept => kept.map(|()| None),
+        Err(StoreError::Full(_)) => Ok(Settled::Uncached(Bytes::copy_from_slice(data))),
+        kept => kept.map(|()| Settled::Kept),
     }
 }

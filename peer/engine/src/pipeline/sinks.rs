@@ -86,9 +86,8 @@ impl ChunkSink for MissingSink {
         }
         // The frame may differ in its compression; then only the uncompressed form is of use.
         let frame = (known == chunk).then_some(frame);
-        let uncached =
-            keep_verified(&self.store, &self.layer, number, frame, data).map_err(io::Error::other)?;
-        self.fetcher.settled_from_origin(&self.layer, number, uncached);
+        let kept = keep_verified(&self.store, &self.layer, number, frame, data).map_err(io::Error::other)?;
+        self.fetcher.settled(None, self.layer.clone(), number, kept);
         Ok(())
     }
 }

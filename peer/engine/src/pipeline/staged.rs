@@ -176,11 +176,9 @@ impl Writer {
                 Ok(last) => self.reporter.staged(last + 1),
                 Err(StoreError::Full(_)) => {
                     self.is_full.store(true, Ordering::Relaxed);
-                    self.reporter.lacks_room();
+                    self.reporter.update(|progress| progress.is_full = true);
                 }
-                Err(error @ StoreError::Io { .. }) => {
-                    return Err(Refusal::Unkept(internal(error)));
-                }
+                Err(error @ StoreError::Io { .. }) => return Err(Refusal::Unkept(internal(error))),
                 Err(error) => return Err(Refusal::Broken(internal(error))),
             }
         }

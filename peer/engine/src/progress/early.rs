@@ -4,7 +4,6 @@
 //! and from the parent on every other peer. A download in ranges later takes it from there, so the origin sends it once.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock};
@@ -190,12 +189,6 @@ impl EarlyPieces {
     }
 }
 
-impl fmt::Debug for EarlyPieces {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} early pieces", self.shared.state.borrow().pieces.len())
-    }
-}
-
 impl Fetched for EarlyPieces {
     fn claim(&self, wanted: Range<u64>) -> Run {
         let (layout, mut run) = (self.layout(), Run::Missing { end: wanted.end });
@@ -204,22 +197,20 @@ impl Fetched for EarlyPieces {
                 .pieces
                 .range(layout.number(wanted.start)..)
                 .find(|(_, signed)| signed.is_some() || !state.has_failed());
-            let end = match next.map(|(number, _)| (*number, layout.range(*number))) {
+            run = match next.map(|(number, _)| (*number, layout.range(*number))) {
                 Some((number, piece)) if piece.offset <= wanted.start => {
                     let (shared, range) = (self.shared.clone(), wanted.start..piece.end());
                     let bytes = async move {
                         shared.wait_for(number, true).await?;
                         shared.read(range).await
                     };
-                    run = Run::Fetched { end: piece.end(), bytes: bytes.boxed() };
-                    piece.end()
+                    Run::Fetched { end: piece.end(), bytes: bytes.boxed() }
                 }
                 next => {
-                    let end = next.map_or(wanted.end, |(_, piece)| piece.offset.min(wanted.end));
-                    run = Run::Missing { end };
-                    end
+                    Run::Missing { end: next.map_or(wanted.end, |(_, piece)| piece.offset.min(wanted.end)) }
                 }
             };
+            let (Run::Fetched { end, .. } | Run::Missing { end }) = run;
             state.claimed = state.claimed.max(end);
             false
         });
@@ -285,15 +276,10 @@ impl EarlyStore {
         let read = move || {
             let signed = || *self.state.borrow().pieces.get(&number)?;
             let mut buffer = Buffer::new((end.min(self.layout.range(number).end()) - start) as usize);
+            let scratch = self.scratch.get()?.as_ref()?;
             match signed()?.chunk.frame_bytes {
                 0 => buffer.fill(0),
-                _ => self
-                    .scratch
-                    .get()?
-                    .as_ref()?
-                    .read_exact_at(&mut buffer, start)
-                    .inspect_err(|_| self.fail())
-                    .ok()?,
+                _ => scratch.read_exact_at(&mut buffer, start).inspect_err(|_| self.fail()).ok()?,
             }
             // A piece is removed before its space is freed, so these bytes are no hole.
             signed().map(|_| buffer.freeze())

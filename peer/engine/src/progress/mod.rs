@@ -29,7 +29,7 @@ pub enum Outcome {
 }
 
 /// The state of an opening as seen from outside.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct Progress {
     /// The peer that the layer is received from at present, the one that it receives it from, and so on.
     pub chain: Arc<[String]>,
@@ -44,7 +44,7 @@ pub struct Progress {
     pub(crate) meter: Arc<Meter>,
     /// The bytes of a layer that have reached the peer which builds its index. None of them comes here before the index.
     pub parent_bytes: u64,
-    /// Of a large file, if its source gives pieces before their turn.
+    /// Of a large file, if its source gives pieces before their turn. A new staging area resets it.
     pub(crate) early: Option<Arc<EarlyPieces>>,
     /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
     pub provenance: Option<Arc<Provenance>>,
@@ -123,10 +123,13 @@ pub enum Supply {
 }
 
 /// Waits for the outcome of an opening.
-pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Outcome {
-    let lost = || unavailable("the peer is stopping; try again");
+pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Result<Arc<Layer>, OpenFailure> {
     let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
-    ended.ok().and_then(|progress| progress.outcome.clone()).unwrap_or_else(|| Outcome::Failed(lost()))
+    match ended.ok().and_then(|progress| progress.outcome.clone()) {
+        Some(Outcome::Ready(task)) => Ok(task),
+        Some(Outcome::Failed(failure)) => Err(failure),
+        None => Err(unavailable("the peer is stopping; try again")),
+    }
 }
 
 /// A task that is here, or its opening.
@@ -140,10 +143,7 @@ impl Open {
     pub async fn ready(self) -> Result<Arc<Layer>, OpenFailure> {
         match self {
             Self::Ready(task) => Ok(task),
-            Self::Following(progress) => match outcome(progress).await {
-                Outcome::Ready(task) => Ok(task),
-                Outcome::Failed(failure) => Err(failure),
-            },
+            Self::Following(progress) => outcome(progress).await,
         }
     }
 }

@@ -10,14 +10,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::progress::early::EarlyPieces;
 use crate::progress::meter::Meter;
 use crate::progress::{Outcome, Progress, Provenance, WORKING_EVERY};
 
 /// The writing end of an opening's progress.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Reporter {
-    progress: Arc<watch::Sender<Progress>>,
+    progress: watch::Sender<Progress>,
     /// Cancelled when nobody needs the layer any more.
     pub given_up: CancellationToken,
     pub wanted_here: Arc<AtomicBool>,
@@ -41,7 +40,7 @@ impl Reporter {
         let (send, progress) = watch::channel(Progress::default());
         let (given_up, wanted_here) = (CancellationToken::new(), Arc::new(AtomicBool::new(wanted_here)));
         let (preheat, meter) = (watch::Sender::new(PreheatInterest::Absent), send.borrow().meter.clone());
-        (progress, Self { progress: Arc::new(send), given_up, wanted_here, preheat, meter })
+        (progress, Self { progress: send, given_up, wanted_here, preheat, meter })
     }
 
     /// Returns when all who wanted the layer have gone, and none of them was this node's own. A download from the origin goes on while
@@ -104,13 +103,14 @@ impl Reporter {
         self.followers().max(lined_up as u32)
     }
 
-    /// Sets [`Progress::had_one_connection`].
-    pub fn note_one_connection(&self) {
-        self.progress.send_modify(|progress| progress.had_one_connection = true);
+    /// Changes the progress, and wakes those who watch it.
+    pub fn update(&self, change: impl FnOnce(&mut Progress)) {
+        self.progress.send_modify(change);
     }
 
-    pub fn had_one_connection(&self) -> bool {
-        self.progress.borrow().had_one_connection
+    /// The progress at present. It is locked until the result is dropped.
+    pub fn current(&self) -> watch::Ref<'_, Progress> {
+        self.progress.borrow()
     }
 
     /// Shows what another opening shows until that has ended. Nothing of its own: who only waits is no sign of life.
@@ -149,11 +149,11 @@ impl Reporter {
 
     /// A peer that reads the origin for others says that it cannot.
     pub fn refused(&self, why: &str) {
-        self.progress.send_modify(|it| (it.refused, it.is_queued) = ((it.refused.0 + 1, why.into()), false));
+        self.update(|it| (it.refused, it.is_queued) = ((it.refused.0 + 1, why.into()), false));
     }
 
     pub fn staging(&self, staging: &Arc<Staging>) {
-        self.progress.send_modify(|progress| {
+        self.update(|progress| {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
@@ -170,46 +170,30 @@ impl Reporter {
         });
     }
 
-    /// Sets the source of early pieces, until the next [`Self::staging`].
-    pub fn fetches_early(&self, early: Option<Arc<EarlyPieces>>) {
-        self.progress.send_modify(|progress| progress.early = early);
-    }
-
     /// Blocks.
     pub fn staged(&self, chunks: u32) {
         let early = self.progress.borrow().early.clone();
         early.inspect(|early| early.note_staged(chunks));
-        self.progress.send_modify(|progress| {
+        self.update(|progress| {
             progress.staged_chunks = chunks;
             progress.signs += 1;
         });
     }
 
     pub fn sealed(&self, pieces: u32, seal: Seal) {
-        self.progress.send_modify(|progress| {
-            progress.seals.lock().insert(pieces, seal);
-        });
-    }
-
-    pub fn lacks_room(&self) {
-        self.progress.send_modify(|progress| progress.is_full = true);
+        self.update(|progress| _ = progress.seals.lock().insert(pieces, seal));
     }
 
     pub fn working(&self) {
-        self.progress.send_modify(|progress| progress.signs += 1);
+        self.update(|progress| progress.signs += 1);
     }
 
     /// A sign of life which says that pieces have come to the parent.
     pub fn parent_supplied(&self) {
-        self.progress.send_modify(|progress| {
+        self.update(|progress| {
             progress.supplies += 1;
             progress.signs += 1;
         });
-    }
-
-    /// Sets [`Progress::parent_bytes`].
-    pub fn parent_has(&self, bytes: u64) {
-        self.progress.send_modify(|progress| progress.parent_bytes = bytes);
     }
 
     /// Says of whom the layer is received from now on, and of whom that peer receives it.
@@ -217,15 +201,6 @@ impl Reporter {
         let chain: Arc<[String]> = chain.into_iter().collect();
         self.progress
             .send_if_modified(|progress| std::mem::replace(&mut progress.chain, chain) != progress.chain);
-    }
-
-    /// Notes that a parent has sent this peer on to the relay at `address`.
-    pub fn placed_behind(&self, address: &str) {
-        self.progress.send_modify(|progress| progress.placed_behind = Some(address.into()));
-    }
-
-    pub fn is_placed_behind(&self, address: &str) -> bool {
-        self.progress.borrow().placed_behind.as_deref() == Some(address)
     }
 
     /// Sets [`Progress::width`].
@@ -263,7 +238,7 @@ impl Reporter {
     }
 
     pub fn end(&self, outcome: Outcome) {
-        self.progress.send_modify(|progress| {
+        self.update(|progress| {
             (progress.staging, progress.early) = (None, None);
             progress.outcome = Some(outcome);
         });

@@ -7,23 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_store::{Destination, Reservation};
 use d7y_types::{FileRef, LayerRef, registry_host};
-use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Files;
 use super::sent::SentFile;
 use crate::access::cached::Cached;
 use crate::access::user::Requester;
-use crate::content::body::Stream;
-use crate::content::{Parts, blob_of};
+use crate::content::blob_of;
+use crate::content::body::{BlobParts, Stream};
 use crate::failure::{OpenFailure, chain, internal, of_origin, unavailable};
 use crate::metrics::Source;
 use crate::stored;
 
 /// The wait for a blob's first bytes, during which a failure can still be reported with its cause. Clients wait for a minute.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub type BlobParts = BoxStream<'static, io::Result<Bytes>>;
 
 impl Files {
     /// Starts to read a layer's blob, and has `send` pass it on in the background. The digest is for the receiver to check.
@@ -102,7 +99,7 @@ impl Files {
             },
         };
         match (self.whole_blob(layer).await, registry_failure) {
-            (Some(parts), _) => Ok(Stream::Peers(parts).parts()),
+            (Some(blob), _) => Ok(blob.parts()),
             (None, Some(failure)) => Err(failure),
             (None, None) => self.blob_of_registry(layer).await,
         }
@@ -146,8 +143,8 @@ impl Files {
     }
 
     /// The blob as a file of the cluster, once all of it is here and has its digest.
-    async fn whole_blob(self: &Arc<Self>, layer: &LayerRef) -> Option<Parts> {
-        let mut parts = Stream::Peers(self.opener.parts_of(layer).await?).parts();
+    async fn whole_blob(self: &Arc<Self>, layer: &LayerRef) -> Option<Stream> {
+        let mut parts = self.opener.parts_of(layer).await?.parts();
         let mut read = SentFile::new(self, FileRef::of_blob(layer).task(), layer.digest, layer.size);
         while let Some(part) = parts.next().await {
             if !read.admits(&part.ok()?).await.ok()? {

@@ -3,15 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use d7y_origin::BlobStream;
 use d7y_store::Reservation;
 use d7y_types::{ByteRange, Content, FileRef, LayerRef};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Files;
-use super::blobs::BlobParts;
 use super::sent::SentFile;
+use crate::content::body::{BlobParts, Stream};
 use crate::metrics::Source;
 use crate::stored;
 
@@ -27,7 +25,7 @@ impl Files {
             }
         };
         if let Ok(reservation) = reserved {
-            self.opener.note_mirrored(task);
+            self.opener.mirrored_blobs().add(task);
             let parts = self.sources.bytes(content, range).inspect(move |_| {
                 let _until_the_end = &reservation;
             });
@@ -35,12 +33,24 @@ impl Files {
         }
         tracing::warn!(blob = %blob.digest, "free disk space is below store.keepFreePercent; reading a blob from its registry without caching it");
         let opening = Box::pin(self.parts.origin.open_blob(blob, range.offset));
-        let read = UncachedRead {
-            files: self.clone(),
-            blob: opening.await.map_err(io::Error::other)?,
-            left: range.length,
+        let parts = Stream::from(opening.await.map_err(io::Error::other)?).parts();
+        Ok(self.checked(blob, range, self.first_bytes(parts, range.length), false))
+    }
+
+    /// Takes `length` bytes of a registry's response, within the rate limit.
+    fn first_bytes(self: &Arc<Self>, parts: BlobParts, length: u64) -> BlobParts {
+        let next = |(mut parts, left, files): (BlobParts, u64, Arc<Self>)| async move {
+            if left == 0 {
+                return io::Result::Ok(None);
+            }
+            let mut part = parts.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            files.parts.metrics.received(Source::origin, part.len() as u64);
+            files.parts.rates.back_to_source.pay(part.len()).await;
+            part.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            let left = left - part.len() as u64;
+            Ok(Some((part, (parts, left, files))))
         };
-        Ok(self.checked(blob, range, stream::try_unfold(Box::new(read), UncachedRead::next).boxed(), false))
+        stream::try_unfold((parts, length, self.clone()), next).boxed()
     }
 
     /// Withholds the last part of a whole blob until all are verified. A cached copy that turns out wrong is removed.
@@ -65,26 +75,5 @@ impl Files {
             Err(io::Error::new(io::ErrorKind::InvalidData, "the blob does not match its digest"))
         };
         stream::try_unfold((parts, sent, self.clone()), next).boxed()
-    }
-}
-
-struct UncachedRead {
-    files: Arc<Files>,
-    blob: BlobStream,
-    left: u64,
-}
-
-impl UncachedRead {
-    async fn next(mut self: Box<Self>) -> io::Result<Option<(Bytes, Box<Self>)>> {
-        if self.left == 0 {
-            return Ok(None);
-        }
-        let part = self.blob.next().await.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let mut part = part.map_err(io::Error::other)?;
-        self.files.parts.metrics.received(Source::origin, part.len() as u64);
-        self.files.parts.rates.back_to_source.pay(part.len()).await;
-        part.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
-        self.left -= part.len() as u64;
-        Ok(Some((part, self)))
     }
 }

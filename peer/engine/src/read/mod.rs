@@ -154,6 +154,6 @@ impl Files {
 
     /// True when the store has the task's index, or an opening of it is known.
     fn is_in_use(&self, task: TaskId) -> bool {
-        self.store.layer(task).is_some() || self.opener.running(task).is_some()
+        self.store.layer(task).is_some() || self.opener.openings().running(task).is_some()
     }
 }

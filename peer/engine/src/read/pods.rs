@@ -33,7 +33,8 @@ impl PodReads {
     /// Opens a file for any caller, and for a pod within the limits.
     pub async fn open(&self, file: &Content, access: &FileAccess) -> Result<Open, OpenFailure> {
         if access.is_for_pod() && !self.opener.is_here_or_coming(file.task()) {
-            self.openings.lock().add(file.task(), file.host(), |task| self.opener.is_opening(task))?;
+            let is_running = |task| self.opener.openings().is_running(task);
+            self.openings.lock().add(file.task(), file.host(), is_running)?;
         }
         self.opener.open_file(file, access.clone()).await
     }

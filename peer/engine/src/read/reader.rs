@@ -280,10 +280,8 @@ impl Reader {
     }
 
     async fn admit(&self, cached: Cached<'_>) -> Result<(), OpenFailure> {
-        self.sources
-            .access
-            .admit_cached(cached, &self.file, Requester::Owner.reading_with(&self.access))
-            .await
+        let requester = Requester::Owner.reading_with(&self.access);
+        self.sources.access.admit_cached(cached, &self.file, requester).await
     }
 
     /// Has what is missing of a range fetched, without waiting for it.
@@ -292,12 +290,9 @@ impl Reader {
         let missing: Vec<u32> = wanted.filter(|number| !task.has_data(*number)).collect();
         // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
         if !missing.is_empty() && self.sources.rates.of_application(task.digest()).is_none() {
-            self.sources.downloader.engage(task).await;
-            self.sources
-                .downloader
-                .fetcher()
-                .complete_in(unattended_lane(self.priority), task.clone(), missing)
-                .await;
+            let downloader = &self.sources.downloader;
+            downloader.engage(task).await;
+            downloader.fetcher().complete_in(unattended_lane(self.priority), task.clone(), missing).await;
         }
         Ok(())
     }
@@ -327,9 +322,7 @@ impl Reader {
                 changed = progress.changed() => Some(changed),
             };
             match (changed, early) {
-                (Some(Err(_)), _) => {
-                    return Err(unavailable("the peer is stopping"));
-                }
+                (Some(Err(_)), _) => return Err(unavailable("the peer is stopping")),
                 (None, Some(early)) => {
                     if let Some(bytes) = early.read(self.rest.clone()).await {
                         return Ok(Some(Part::Bytes(self.rest.start, bytes)));

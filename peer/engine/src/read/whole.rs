@@ -22,6 +22,7 @@ use crate::stored;
 /// The time to verify an exported file after a crash. It is less than a command waits for an answer.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(150);
 
+#[derive(Clone)]
 pub struct FileRequest {
     pub file: FileRef,
     pub access: FileAccess,
@@ -34,10 +35,7 @@ pub struct FileRequest {
 /// A running download. When it is dropped, the pieces that have arrived stay in the store.
 pub struct WholeFile {
     files: Arc<Files>,
-    file: FileRef,
-    priority: Priority,
-    rate: Option<NonZeroU64>,
-    requester: Requester,
+    request: FileRequest,
     whole: BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>,
 }
 
@@ -58,23 +56,17 @@ pub struct ArrivedPieces {
 }
 
 impl Files {
-    pub fn download(self: &Arc<Self>, request: FileRequest) -> WholeFile {
-        let FileRequest { file, access, priority, rate, requester } = request;
-        let (priority, requester) = (self.priorities.of(&file, priority), requester.reading_with(&access));
-        WholeFile {
-            whole: self.clone().whole(file.clone(), access, priority, requester).boxed(),
-            requester,
-            files: self.clone(),
-            file,
-            priority,
-            rate,
-        }
+    pub fn download(self: &Arc<Self>, mut request: FileRequest) -> WholeFile {
+        request.priority = self.priorities.of(&request.file, request.priority);
+        request.requester = request.requester.reading_with(&request.access);
+        WholeFile { whole: self.clone().whole(request.clone()).boxed(), files: self.clone(), request }
     }
 
     /// All bytes of a file that fits in memory, or `None` if its download fails.
     pub async fn read_small(self: &Arc<Self>, file: FileRef, access: FileAccess) -> Option<Vec<u8>> {
-        let task =
-            Box::pin(self.clone().whole(file, access, Priority::Normal, Requester::Owner)).await.ok()?;
+        let request =
+            FileRequest { file, access, priority: Priority::Normal, rate: None, requester: Requester::Owner };
+        let task = Box::pin(self.clone().whole(request)).await.ok()?;
         let all = ByteRange::new(0, task.content_bytes());
         assemble(task, all, Vec::new()).await.ok()
     }
@@ -88,19 +80,11 @@ impl Files {
                 tokio::time::timeout(RECOVERY_TIMEOUT, self.downloader.make_whole(task, Lane::Preheat)).await;
         }
         let problem = "only a part of the file is on this node; run `d7y get` to download the rest";
-        task.readable()
-            .is_full()
-            .then_some(())
-            .ok_or_else(|| OpenFailure::new(FailureCode::NotFound, problem))
+        if task.readable().is_full() { Ok(()) } else { Err(OpenFailure::new(FailureCode::NotFound, problem)) }
     }
 
-    async fn whole(
-        self: Arc<Self>,
-        file: FileRef,
-        access: FileAccess,
-        priority: Priority,
-        requester: Requester,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    async fn whole(self: Arc<Self>, request: FileRequest) -> Result<Arc<Layer>, OpenFailure> {
+        let FileRequest { file, access, priority, requester, .. } = request;
         let (has_digest, content) = (file.digest.is_some(), Content::File(file));
         let task = self.sources.index(&content, &access).await?;
         // A user's proof is not remembered, so `WholeFile::wait` asks for it once, at the end.
@@ -144,54 +128,54 @@ impl Files {
 impl WholeFile {
     /// Waits at most `within` for the file. It must not be called again after it has returned the file or a failure.
     pub async fn wait(&mut self, within: Duration) -> Result<Option<Arc<Layer>>, OpenFailure> {
-        let (files, task) = (&self.files, self.file.task());
+        let FileRequest { ref file, priority, rate, requester, .. } = self.request;
+        let (files, task, content) = (&self.files, file.task(), Content::from(file.clone()));
         // Checked each time, because the last holder of an imported file may leave during the download.
-        if !self.file.has_origin() && !files.is_here(task) && files.is_held_by_nobody(task).await {
+        if !file.has_origin() && !files.is_here(task) && files.is_held_by_nobody(task).await {
             return Err(not_held());
         }
         // The blocklist may have been reloaded, and another request may have changed the rate or begun a file that was shed.
-        files.access.blocklist().admit(&self.file.clone().into())?;
-        files.parts.rates.set(task, self.rate);
+        files.access.blocklist().admit(&content)?;
+        files.parts.rates.set(task, rate);
         let whole = async {
-            if files.sheds(&self.file, self.priority) {
+            if files.sheds(file, priority) {
                 // The sender lives as long as the engine.
-                let _ = files.priorities.least.subscribe().wait_for(|least| self.priority >= *least).await;
+                let _ = files.priorities.least.subscribe().wait_for(|least| priority >= *least).await;
             }
             (&mut self.whole).await
         };
         let whole = tokio::time::timeout(within, whole).await.ok().transpose()?;
-        if let Some(held) = whole.as_ref().filter(|_| self.requester == Requester::User) {
-            files
-                .access
-                .admit_cached(Cached::Stored(held), &self.file.clone().into(), self.requester)
-                .await?;
+        if let Some(held) = whole.as_ref().filter(|_| requester == Requester::User) {
+            files.access.admit_cached(Cached::Stored(held), &content, requester).await?;
         }
         Ok(whole)
     }
 
     /// Sentences for the user: why the download has not begun, or that no limit knows its application.
     pub fn notices(&self) -> Vec<String> {
-        let is_shed = self.files.sheds(&self.file, self.priority);
+        let is_shed = self.files.sheds(&self.request.file, self.request.priority);
         let shed = is_shed.then(|| format!("{SHED}; waiting for the load to drop"));
-        shed.into_iter().chain(self.files.priorities.unknown(&self.file.application)).collect()
+        shed.into_iter().chain(self.files.priorities.unknown(&self.request.file.application)).collect()
     }
 
     /// Whether the caller may see pieces before the file is whole. A user without root proves access only at the end.
     pub fn shows_pieces(&self) -> bool {
-        self.requester != Requester::User || !user::needs_proof(&self.file.clone().into())
+        self.request.requester != Requester::User || !user::needs_proof(&self.request.file.clone().into())
     }
 
     /// Whether the caller can read ranges in place of this download. Reads of ranges ignore a rate and a low priority.
     pub fn allows_ranges(&self) -> bool {
-        let has_ranges = self.file.has_origin() && self.file.version.bytes.is_some();
-        has_ranges && self.shows_pieces() && self.rate.is_none() && self.priority != Priority::Low
+        let FileRequest { file, rate, priority, .. } = &self.request;
+        let has_ranges = file.has_origin() && file.version.bytes.is_some();
+        has_ranges && self.shows_pieces() && rate.is_none() && *priority != Priority::Low
     }
 
     /// Blocks, because it may read the index and open the device.
     pub fn arrived(&self, with_pieces: bool) -> Arrived {
-        let (task, asked) = (self.file.task(), Content::File(self.file.clone()));
+        let FileRequest { file, requester, .. } = &self.request;
+        let (task, asked) = (file.task(), Content::File(file.clone()));
         let shows =
-            |cached: Cached<'_>| with_pieces && self.files.access.is_admitted(cached, &asked, self.requester);
+            |cached: Cached<'_>| with_pieces && self.files.access.is_admitted(cached, &asked, *requester);
         if let Some(task) = self.files.store.layer(task) {
             let chunks = task.chunks().unwrap_or_default();
             let here = (0..).zip(&*chunks).filter(|(number, _)| task.has_data(*number));
@@ -206,7 +190,7 @@ impl WholeFile {
                 pieces: shows(Cached::Stored(&task)).then(pieces).flatten(),
             };
         }
-        let staging = self.files.opener.running(task).and_then(|progress| progress.borrow().staging.clone());
+        let staging = self.files.opener.openings().running(task).and_then(|it| it.borrow().staging.clone());
         let Some(staging) = staging else { return Arrived::default() };
         let bytes = staging.end();
         let pieces = || {

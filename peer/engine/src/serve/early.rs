@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::follower::region;
 use crate::access::pass::Pass;
+use crate::config::EngineParts;
 use crate::failure::{declined, stopping};
 use crate::progress::early::{Layout, Signed};
 use crate::progress::{Progress, WORKING_EVERY};
-use crate::trust::Trust;
 
 /// The time that the asker has to take the pieces. The last message would overtake them.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,8 +22,7 @@ const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct EarlyRequest<'a> {
     pub asker: Arc<str>,
     pub pass: Pass,
-    pub is_seed: bool,
-    pub trust: &'a Trust,
+    pub parts: &'a EngineParts,
     pub send: &'a Feeder,
 }
 
@@ -35,11 +34,9 @@ impl EarlyRequest<'_> {
                 Ok(found) => found,
                 Err(refusal) => return refusal,
             };
+            let piece = Opening::Staged { number, record: chunk.encode(), frame: region(location) };
             // An asker that has gone is noticed at the next wait.
-            let _ = self
-                .send
-                .send(Opening::Staged { number, record: chunk.encode(), frame: region(location) })
-                .await;
+            let _ = self.send.send(piece).await;
             let _ = self.send.send(Opening::Seal { pieces: number, seal }).await;
         }
         let _ = tokio::time::timeout(TAKE_TIMEOUT, self.send.closed()).await;
@@ -85,14 +82,14 @@ impl EarlyRequest<'_> {
     /// `None` until the piece is staged and proven. The inner value is `None` if this peer may not sign it.
     fn staged(&self, now: &Progress, layout: Layout, number: u32) -> Option<Option<(Signed, FrameLocation)>> {
         let (staging, offset) = (now.staging.as_ref()?, layout.range(number).offset);
-        let (_, chunk, location) = staging.proven_at(offset)?;
+        let ((_, chunk, location), trust) = (staging.proven_at(offset)?, &self.parts.trust);
         // A key that others trust must not vouch for what this peer has accepted from any member.
         let may_sign = (now.reads_origin()
-            || !self.trust.accepts_files_of_anybody()
-            || (!self.is_seed && self.trust.has_own_key()))
+            || !trust.accepts_files_of_anybody()
+            || (!self.parts.config.seed && trust.has_own_key()))
             && chunk.device_range().offset == offset
             && !matches!(location.place, Place::Nowhere);
-        let sign = || self.trust.seal_pieces(staging.reference().task(), &layout.statement(number, &chunk));
+        let sign = || trust.seal_pieces(staging.reference().task(), &layout.statement(number, &chunk));
         Some(may_sign.then(|| (Signed { chunk, seal: sign() }, location)))
     }
 }

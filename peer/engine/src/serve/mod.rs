@@ -18,7 +18,7 @@ use d7y_chassis::buffers::Buffer;
 use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
 use d7y_peer_core::policy::SLOW_READ;
-use d7y_store::{Layer, Store};
+use d7y_store::Layer;
 use d7y_transfer::{
     AccessKey, Asker as Client, Channel, Feed, Feeder, FromMemory, Holding, Open, Opening, Provider, Purpose,
     Region, Served, Throttles, Ticket,
@@ -34,21 +34,18 @@ use crate::access::Access;
 use crate::access::pass::Pass;
 use crate::config::EngineParts;
 use crate::content::cold::ColdReads;
-use crate::content::names::Names;
-use crate::content::suppliers::{Node, Suppliers};
+use crate::content::suppliers::Node;
 use crate::content::{OriginReads, is_local};
 use crate::documents::Documents;
 use crate::failure::{declined, failed, internal, stopping};
 use crate::fetch::downloader::Downloader;
 use crate::open::Opener;
-use crate::progress::{self, Outcome, Progress};
+use crate::progress::{self, Progress};
 
 #[derive(Clone)]
 pub struct Uploads {
     parts: EngineParts,
-    store: Arc<Store>,
-    names: Arc<Names>,
-    suppliers: Arc<Suppliers>,
+    reads: Arc<OriginReads>,
     spans: Spans,
     access: Arc<Access>,
     opener: Arc<Opener>,
@@ -71,9 +68,7 @@ impl Uploads {
         Arc::new(Self {
             cold: ColdReads::new(reads, parts),
             parts: parts.clone(),
-            store: reads.store.clone(),
-            names: reads.names.clone(),
-            suppliers: reads.suppliers.clone(),
+            reads: Arc::new(reads.clone()),
             spans,
             access,
             opener: opener.clone(),
@@ -107,7 +102,7 @@ impl Uploads {
 
     /// The layer, when its chunks here are those that the other side means.
     fn known(&self, pack: PackId) -> Option<Arc<Layer>> {
-        self.store.layer(pack.layer).filter(|layer| layer.pack() == pack && !is_local(layer.reference()))
+        self.reads.store.layer(pack.layer).filter(|it| it.pack() == pack && !is_local(it.reference()))
     }
 
     /// Serves an opening, and returns its last message.
@@ -128,13 +123,7 @@ impl Uploads {
         let request = OriginRequest { asker: asker.peer_id.clone(), first: open.first_wanted() };
         let pass = Pass::new(&self.access, &open, asker.channel);
         if open.early > 0 {
-            let request = EarlyRequest {
-                asker: asker.peer_id,
-                pass,
-                is_seed: self.parts.config.seed,
-                trust: &self.parts.trust,
-                send,
-            };
+            let request = EarlyRequest { asker: asker.peer_id, pass, parts: &self.parts, send };
             return self.serve_early(request, &open, &asker.party).await;
         }
         let follower =
@@ -142,7 +131,7 @@ impl Uploads {
         match (self.opener.open_for_peer(&open.content, &asker.party).await, open.purpose) {
             (Err(failure), _) => failed(failure),
             (Ok(progress::Open::Ready(ready)), Purpose::Index) => {
-                follower.give(ready, self.opener.running(task)).await
+                follower.give(ready, self.opener.openings().running(task)).await
             }
             (Ok(progress::Open::Ready(ready)), _) => request.answer(&self.downloader, ready).await,
             (Ok(progress::Open::Following(progress)), Purpose::Index) => {
@@ -162,7 +151,7 @@ impl Uploads {
     /// Early pieces are only for the followers of an opening that is running.
     async fn serve_early(&self, request: EarlyRequest<'_>, open: &Open, party: &Party) -> Opening {
         let over = || declined("this peer is not downloading the file");
-        if !self.opener.is_opening(open.content.task()) {
+        if !self.opener.openings().is_running(open.content.task()) {
             return over();
         }
         match self.opener.open_for_peer(&open.content, party).await {
@@ -185,7 +174,7 @@ impl Uploads {
         self.parts.tasks.detach("back to source once open", async move {
             let outcome = closing.run_until_cancelled(progress::outcome(progress)).await;
             promised.lock().remove(&task);
-            if let Some(Outcome::Ready(ready)) = outcome
+            if let Some(Ok(ready)) = outcome
                 && let Opening::Failed { message, .. } = request.answer(&downloader, ready).await
             {
                 tracing::debug!(layer = %task, error = message, "cannot download missing pieces from the origin for another peer");
@@ -196,10 +185,8 @@ impl Uploads {
     /// Signs an index on the blocking pool, because that takes as long as the index is.
     async fn vouched(&self, sealed: Bytes) -> Opening {
         let trust = self.parts.trust.clone();
-        match tokio::task::spawn_blocking(move || trust.vouch(sealed)).await {
-            Ok(sealed) => Opening::Index(sealed),
-            Err(panic) => failed(internal(panic)),
-        }
+        let signed = tokio::task::spawn_blocking(move || trust.vouch(sealed)).await;
+        signed.map_err(internal).map_or_else(failed, Opening::Index)
     }
 }
 
@@ -215,17 +202,14 @@ impl Provider for Uploads {
                 }
                 return;
             }
-            let (task, suppliers) = (open.content.task(), &this.suppliers);
+            let (task, suppliers) = (open.content.task(), &this.reads.suppliers);
             if open.for_pod {
-                this.names.hear_of_pod(&open.content);
+                this.reads.names.hear_of_pod(&open.content);
             }
             if open.supplies {
                 let name = asker.party.name.clone().unwrap_or_else(|| asker.peer_id.clone());
-                suppliers.offer(
-                    &open.content,
-                    Node { name, supplier: send.supplier(), samples: Arc::default() },
-                    open.grant.is_some(),
-                );
+                let node = Node { name, supplier: send.supplier(), samples: Arc::default() };
+                suppliers.offer(&open.content, node, open.grant.is_some());
             }
             let last = match this.serve(open, asker, &send).await {
                 Opening::Index(sealed) => this.vouched(sealed).await,
@@ -260,7 +244,7 @@ impl Provider for Uploads {
             return self.cold.reader_waits();
         }
         let Some(known) =
-            self.known(pack).filter(|known| known.has_spans() && !self.store.present(known).is_full())
+            self.known(pack).filter(|known| known.has_spans() && !self.reads.store.present(known).is_full())
         else {
             return;
         };

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::failure::{declined, failed};
 use crate::fetch::downloader::Downloader;
-use crate::progress::{self, Outcome, Progress};
+use crate::progress::{self, Progress};
 
 /// Another peer's request that this one reads the origin again.
 #[derive(Clone)]
@@ -20,10 +20,8 @@ pub struct OriginRequest {
 
 impl OriginRequest {
     pub async fn answer(self, downloader: &Downloader, layer: Arc<Layer>) -> Opening {
-        downloader
-            .asked_to_read(layer, self.asker, self.first)
-            .await
-            .map_or_else(failed, |()| Opening::Working)
+        let consent = downloader.asked_to_read(layer, self.asker, self.first).await;
+        consent.map_or_else(failed, |()| Opening::Working)
     }
 
     /// The asker hears once that this peer is at work and follows nothing: it has the index. The task may come here without
@@ -49,8 +47,8 @@ impl OriginRequest {
             () = send.closed() => return declined("the requesting peer disconnected"),
         };
         match outcome {
-            Outcome::Ready(ready) => self.answer(downloader, ready).await,
-            Outcome::Failed(failure) => failed(failure),
+            Ok(ready) => self.answer(downloader, ready).await,
+            Err(failure) => failed(failure),
         }
     }
 }

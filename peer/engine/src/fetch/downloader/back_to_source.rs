@@ -12,9 +12,8 @@ use super::requests::NoConsent;
 use crate::content::is_local;
 use crate::content::names::Asker;
 use crate::failure::{OpenFailure, chain, unavailable};
-use crate::fetch::context::stock;
 use crate::fetch::dedup::Urgency;
-use crate::fetch::handle::{Command, Job, Work};
+use crate::fetch::handle::{Command, Work};
 use crate::stored::on_disk;
 
 impl Downloader {
@@ -27,18 +26,17 @@ impl Downloader {
     ) -> Result<(), OpenFailure> {
         // The loop does not wait for the disk.
         let _awake = if self.store.present(&layer).is_full() { None } else { self.wake(&layer).await.ok() };
-        let answer = self.fetcher.ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await;
+        let answer = self.fetcher().ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await;
         answer.unwrap_or_else(|| Err(unavailable("this peer is stopping")))
     }
 
     /// Does a job in a task of its own, and tells the loop of its end.
-    pub(super) fn begin(self: &Arc<Self>, job: Job) {
+    pub(super) fn begin(self: &Arc<Self>, layer: Arc<Layer>, work: Work) {
         let this = self.clone();
-        self.tasks.background("back to source", async move { this.work(job).await });
+        self.context.parts.tasks.background("back to source", async move { this.work(layer, work).await });
     }
 
-    async fn work(&self, Job { layer, work }: Job) {
-        let role = self.config.role();
+    async fn work(&self, layer: Arc<Layer>, work: Work) {
         let event = match work {
             Work::Errand(Errand::Ask { peer, first }) => {
                 let answer = self.ask_to_read(&peer, &layer, first).await;
@@ -46,7 +44,7 @@ impl Downloader {
             }
             Work::Errand(Errand::Gather) => {
                 self.gather(&layer).await;
-                TaskEvent::Gathered(stock(&layer, role))
+                TaskEvent::Gathered(self.context.stock(&layer))
             }
             Work::Errand(Errand::TakeSlot) => return self.take_slot(layer).await,
             Work::Errand(Errand::Recheck) => return self.find_damage(&layer).await,
@@ -59,14 +57,14 @@ impl Downloader {
                     outcome => {
                         // The core backs off after a read that leaves pieces missing. Buffered ones are not, and a piece that was
                         // discarded during the read is no sign that another read would fail.
-                        let stock = stock(&layer, role);
+                        let stock = self.context.stock(&layer);
                         let is_whole = stock.is_whole || lacked.iter().all(has);
                         TaskEvent::OriginRead(outcome, Stock { is_whole, ..stock })
                     }
                 }
             }
         };
-        self.fetcher.send(Command::Ended(layer, event)).await;
+        self.fetcher().send(Command::Ended(layer, event)).await;
     }
 
     async fn ask_to_read(&self, peer: &Parent, layer: &Layer, first: Option<u32>) -> Consent {
@@ -92,7 +90,7 @@ impl Downloader {
         if layer.has_spans() {
             return self.engage(layer).await;
         }
-        self.rechecker.start(layer);
+        self.context.begin_recheck(layer);
         self.dedup.look_and_take(layer, Urgency::Now).await;
         let bits = self.store.present(layer);
         let missing = (0..bits.len()).filter(|number| !bits.get(*number)).collect();
@@ -102,12 +100,12 @@ impl Downloader {
     async fn take_slot(&self, layer: Arc<Layer>) {
         let content = layer.reference();
         let (slots, registry, repository) =
-            (self.origin_reads.slots.back_to_source(content), content.host(), content.repository());
+            (self.context.reads.slots.back_to_source(content), content.host(), content.repository());
         let (slot, has_waited) = match slots.try_acquire(registry, repository) {
             Some(slot) => (slot, false),
             None => (slots.acquire(registry, repository).await, true),
         };
-        self.fetcher.send(Command::Slot { layer, slot, has_waited }).await;
+        self.fetcher().send(Command::Slot { layer, slot, has_waited }).await;
     }
 
     /// Under each of the task's names, until one helps.
@@ -117,14 +115,14 @@ impl Downloader {
         pieces: Reread,
         contact: &Contact,
     ) -> Result<(), OpenFailure> {
-        let (_under_way, task) = (self.tasks.shutdown().delay_stop(), layer.digest());
+        let (_under_way, task) = (self.context.parts.tasks.shutdown().delay_stop(), layer.digest());
         tracing::warn!(layer = %task, "no peer has the requested data; downloading it from the origin again");
         let mut refused = None;
-        for name in self.origin_reads.names.of(layer.reference()) {
+        for name in self.context.reads.names.of(layer.reference()) {
             let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
-            let mut reads = self.origin_reads.named_by(if is_foreign { Asker::Peer } else { Asker::Local });
+            let mut reads = self.context.reads.named_by(if is_foreign { Asker::Peer } else { Asker::Local });
             reads.origin = Arc::new(reads.origin.for_containers().noting(contact));
-            match reads.read_again(layer, &name, &self.fetcher, pieces.clone()).await {
+            match reads.read_again(layer, &name, self.fetcher(), pieces.clone()).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => drop(refused.get_or_insert(failure)),
             }
@@ -132,7 +130,7 @@ impl Downloader {
         let Some(failure) = refused else { return Ok(()) };
         tracing::warn!(layer = %task, error = failure.message, "failed to download the missing pieces from the origin");
         let cause = format!("the origin did not send the missing pieces: {}", failure.message);
-        self.origin_reads.metrics.tally.note_obstacle(task, cause, true);
+        self.context.reads.metrics.tally.note_obstacle(task, cause, true);
         Err(failure)
     }
 

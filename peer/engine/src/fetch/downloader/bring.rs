@@ -65,7 +65,7 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let mut brought = Brought::default();
         loop {
-            let fetch = async |wanted| self.fetcher.ensure(layer, wanted, kind, caller).await;
+            let fetch = async |wanted| self.fetcher().ensure(layer, wanted, kind, caller).await;
             let more = self.bring(layer, missing.clone().into_iter(), fetch).await?;
             brought.last_from = more.last_from.or(brought.last_from);
             missing.retain(|number| more.uncached.iter().all(|(uncached, _)| uncached != number));
@@ -139,7 +139,7 @@ impl Downloader {
             let file = file.upgrade().filter(|file| file.has_discarded())?;
             Some(this.make_whole(&file, Lane::Preheat).await)
         };
-        self.tasks.background("refill a file", async move {
+        self.context.parts.tasks.background("refill a file", async move {
             let _ = tokio::time::timeout(REFILL_LASTS, refill).await;
         });
     }
@@ -152,7 +152,7 @@ impl Downloader {
             (false, false) => "only parts were requested, or the download has not finished",
         };
         let cause =
-            || self.origin_reads.metrics.tally.obstacle(file.digest()).unwrap_or_else(|| cause.into());
+            || self.context.reads.metrics.tally.obstacle(file.digest()).unwrap_or_else(|| cause.into());
         (file.reference().is_verbatim() && file.missing_chunks() > 0).then(cause)
     }
 
@@ -162,11 +162,10 @@ impl Downloader {
             let (task, mut brought) = (layer.digest(), Brought::default());
             wanted.sort_unstable();
             while !wanted.is_empty() && brought.uncached.is_empty() {
-                let count = self.origin_reads.rates.pay_ahead(task, &wanted, &chunks).await;
+                let count = self.context.reads.rates.pay_ahead(task, &wanted, &chunks).await;
                 let now = wanted.drain(..count).collect();
-                brought
-                    .uncached
-                    .extend(self.fetcher.ensure(layer, now, ReadKind::Stored(lane), None).await?.uncached);
+                brought.uncached =
+                    self.fetcher().ensure(layer, now, ReadKind::Stored(lane), None).await?.uncached;
             }
             Ok(brought)
         };
@@ -210,8 +209,8 @@ impl Downloader {
         if chunks.is_empty() {
             return;
         }
-        self.tasks.background("prefetch", async move {
-            this.fetcher.send(Command::Prefetch(chunks.clone())).await;
+        self.context.parts.tasks.background("prefetch", async move {
+            this.fetcher().send(Command::Prefetch(chunks.clone())).await;
             // The loop leaves out the chunks that another layer has.
             chunks.retain(|(task, number)| {
                 !layers[task].has_data(*number) && layers[task].may_be_here(*number)
@@ -234,7 +233,7 @@ impl Downloader {
     /// Fetches what the disk has lost. Data with the urgency of a read: the device may be mounted, and then nobody asks.
     pub async fn refetch(&self, layer: &Arc<Layer>, lost: Lost) -> Result<(), FetchError> {
         if !lost.frames.is_empty() {
-            self.fetcher.send(Command::Add(layer.clone(), Interest::Refetch(lost.frames))).await;
+            self.fetcher().send(Command::Add(layer.clone(), Interest::Refetch(lost.frames))).await;
         }
         if lost.data.is_empty() {
             return Ok(());
@@ -242,14 +241,14 @@ impl Downloader {
         layer.write_through();
         self.engage(layer).await;
         let deadline = self.config.policy().refetch_within();
-        let fetch = self.fetcher.ensure(layer, lost.data, ReadKind::Pieces, None);
+        let fetch = self.fetcher().ensure(layer, lost.data, ReadKind::Pieces, None);
         tokio::time::timeout(deadline, fetch).await.map_err(|_| FetchError::Deadline)?.map(drop)
     }
 
     /// Replaces a damaged index: from another peer that has the layer, else the layer goes and is opened anew when it is
     /// wanted. False when neither can be done, because it is mounted and nobody else has it.
     pub async fn replace_index(&self, layer: &Arc<Layer>) -> Result<bool, StoreError> {
-        for parent in self.fetcher.holders(layer.digest()).await {
+        for parent in self.fetcher().holders(layer.digest()).await {
             match self.receive_index(&parent.address, layer).await {
                 Ok(()) => return Ok(true),
                 Err(failure) => {

@@ -13,14 +13,13 @@ mod reread;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::tasks::Tasks;
 use d7y_peer_core::Event;
 use d7y_peer_core::policy::LONGEST_START;
 use d7y_store::{Layer, Store};
 use d7y_transfer::{HaveReader, ParentWidth};
 use d7y_types::{Lane, Moment, PackId};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
 use crate::access::Access;
 use crate::clock;
@@ -28,21 +27,16 @@ use crate::config::{EngineConfig, EngineParts};
 use crate::content::OriginReads;
 use crate::decoding::Decoding;
 use crate::fetch::FetchLoop;
-use crate::fetch::context::{Engaged, FetchContext};
+use crate::fetch::context::FetchContext;
 use crate::fetch::dedup::Dedup;
 use crate::fetch::handle::{Command, Fetcher, Interest};
-use crate::fetch::recheck::Rechecker;
 
 pub struct Downloader {
     config: EngineConfig,
     context: Arc<FetchContext>,
     store: Arc<Store>,
-    tasks: Tasks,
     access: Arc<Access>,
-    origin_reads: OriginReads,
     decoding: Decoding,
-    fetcher: Fetcher,
-    rechecker: Rechecker,
     dedup: Dedup,
     refills: refills::RefillTurns,
     starts_end: Mutex<Moment>,
@@ -55,62 +49,37 @@ impl Downloader {
         reads: &OriginReads,
         access: &Arc<Access>,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + use<>) {
-        let EngineParts { config, identity, trust, cluster, tasks, .. } = parts.clone();
-        let (store, (fetcher, commands)) = (reads.store.clone(), Fetcher::new());
-        let context = Arc::new(FetchContext {
-            download: parts.rates.download.clone(),
-            width: ParentWidth::new(identity.clone()),
-            ranges: reads.ranges.clone(),
-            workers: reads.workers.clone(),
-            policy: config.policy(),
-            identity,
-            store: store.clone(),
-            metrics: parts.metrics.clone(),
-            haves: Arc::default(),
-            cluster,
-            engaged: Engaged::default(),
-            role: config.role(),
-            background: config.background,
-        });
-        let rechecker = Rechecker {
-            context: context.clone(),
-            fetcher: fetcher.clone(),
-            tasks: tasks.clone(),
-            turn: Arc::new(Semaphore::new(1)),
-        };
-        store.layers().iter().for_each(|layer| context.announce(layer));
+        let (fetcher, commands) = Fetcher::new();
+        let context = FetchContext::new(parts, reads, fetcher);
+        reads.store.layers().iter().for_each(|layer| context.announce(layer));
         let this = Arc::new(Self {
-            dedup: Dedup::new(store.clone(), trust, config.background),
-            access: access.clone(),
+            config: parts.config,
             context: context.clone(),
-            origin_reads: reads.clone(),
+            store: reads.store.clone(),
+            access: access.clone(),
             decoding: Decoding::default(),
+            dedup: Dedup::new(context.clone()),
             refills: refills::RefillTurns::default(),
             starts_end: Mutex::default(),
-            fetcher: fetcher.clone(),
-            config,
-            store,
-            tasks,
-            rechecker,
         });
         let worker = this.clone();
-        let fetch_loop = FetchLoop::new(context, &fetcher, move |job| worker.begin(job));
+        let fetch_loop = FetchLoop::new(context, Box::new(move |layer, work| worker.begin(layer, work)));
         (this, fetch_loop.run(commands, parts.seeds.subscribe()))
     }
 
     /// Tells the core that a task is about to be read. Waits only for the loop, and may be cancelled.
     pub async fn engage(&self, layer: &Arc<Layer>) {
-        self.rechecker.start(layer);
+        self.context.begin_recheck(layer);
         if self.store.present(layer).is_full() || self.context.engaged.has(layer) {
             return;
         }
         self.dedup.look(layer).await;
-        self.fetcher.engage(layer.clone(), self.config.background && !self.is_rate_limited(layer)).await;
+        self.fetcher().engage(layer.clone(), self.config.background && !self.is_rate_limited(layer)).await;
     }
 
     /// A task with a rate limit is fetched only where it is read.
     pub(crate) fn is_rate_limited(&self, layer: &Layer) -> bool {
-        self.origin_reads.rates.portion(layer.digest()).is_some()
+        self.context.reads.rates.portion(layer.digest()).is_some()
     }
 
     /// Holds background downloads, copies and flushes back, because the snapshotter says that containers are starting for this long.
@@ -118,7 +87,7 @@ impl Downloader {
         let end = clock::now() + lasts.min(LONGEST_START);
         *self.starts_end.lock() = end;
         self.store.note_starts(end);
-        self.fetcher.feed(Event::StartsEnd(end)).await;
+        self.fetcher().feed(Event::StartsEnd(end)).await;
     }
 
     /// The time for which containers are still starting. The snapshotter may extend it.
@@ -139,7 +108,7 @@ impl Downloader {
 
     /// Fetches the `missing` pieces in the background.
     pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
-        self.fetcher.complete_in(Lane::Preheat, layer, missing).await;
+        self.fetcher().complete_in(Lane::Preheat, layer, missing).await;
     }
 
     /// The numbers of the pieces that arrive from now on.
@@ -154,18 +123,18 @@ impl Downloader {
 
     /// Starts to verify the pieces that were written before the last reboot.
     pub(crate) fn recheck(&self, layer: &Arc<Layer>) {
-        self.rechecker.start(layer);
+        self.context.begin_recheck(layer);
     }
 
     /// Verifies those pieces now. After each turn it awaits `rest`, which gets the turn's duration.
     /// A use of the layer meanwhile still starts a recheck at full speed.
     pub async fn recheck_in_turns<F: Future>(&self, layer: &Arc<Layer>, rest: impl Fn(Duration) -> F) {
-        self.rechecker.recheck(layer, rest).await;
+        self.context.recheck(layer, rest).await;
     }
 
     /// Waits until no other maintenance task hashes stored pieces.
     pub async fn hashing_turn(&self) -> SemaphorePermit<'_> {
-        self.rechecker.turn.acquire().await.expect("the semaphore is never closed")
+        self.context.hashing.acquire().await.expect("the semaphore is never closed")
     }
 
     pub fn dedup(&self) -> &Dedup {
@@ -175,12 +144,12 @@ impl Downloader {
     /// Announces the chunks that were copied from other layers, and fetches those that could not be copied.
     pub async fn duplicates_taken(&self, layer: Arc<Layer>) {
         self.context.haves.announce_all(&layer);
-        self.fetcher.send(Command::Add(layer, Interest::Recount { background: true })).await;
+        self.fetcher().send(Command::Add(layer, Interest::Recount { background: true })).await;
     }
 
     /// The queue of the fetch loop, for the groups that send it commands of their own.
     pub fn fetcher(&self) -> &Fetcher {
-        &self.fetcher
+        &self.context.fetcher
     }
 
     /// The connections that this peer may have to its parents.

@@ -33,10 +33,10 @@ impl Downloader {
     ) -> Result<(), NoConsent> {
         let open = Open {
             grant,
-            for_pod: self.origin_reads.names.is_for_pod(content),
+            for_pod: self.context.reads.names.is_for_pod(content),
             ..Open::back_to_source(content, first)
         };
-        let stream = OpenStream::connect(at, &self.context.identity, &open, PARENT_GREETS);
+        let stream = OpenStream::connect(at, &self.context.parts.identity, &open, PARENT_GREETS);
         match stream.await?.next(SILENT_PARENT).await? {
             Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),
             _ => Ok(()),
@@ -46,19 +46,17 @@ impl Downloader {
     /// The unverified index of a layer that this node does not open. Only a seed that has the layer is asked, because any other would
     /// download it.
     pub(crate) async fn index_at_seed(&self, layer: &Content) -> Option<Bytes> {
-        let told = self.context.cluster.holders(layer.task()).await?;
-        let holders = told.whereabouts?.holders;
-        let seed = told
-            .seeds
-            .iter()
-            .find(|seed| holders.iter().any(|it| it.is_whole && it.peer_id == seed.peer_id))?;
+        let told = self.context.parts.cluster.holders(layer.task()).await?;
+        let mut holders = told.whereabouts?.holders;
+        holders.retain(|holder| holder.is_whole);
+        let seed = told.seeds.iter().find(|seed| holders.iter().any(|it| it.peer_id == seed.peer_id))?;
         self.request_index(&seed.address, layer, KeyKind::of(layer)[0]).await.ok()
     }
 
     async fn request_index(&self, from: &str, content: &Content, key: KeyKind) -> Result<Bytes, OpenFailure> {
-        let open = Open::new(content);
+        let (open, identity) = (Open::new(content), &self.context.parts.identity);
         let ask = async |key| {
-            let stream = OpenStream::connect_with(from, &self.context.identity, &open, key, PARENT_GREETS);
+            let stream = OpenStream::connect_with(from, identity, &open, key, PARENT_GREETS);
             stream.await.map_err(unreachable)?.next(SILENT_PARENT).await.map_err(unreachable)
         };
         let answer = match ask(None).await? {
@@ -77,7 +75,7 @@ impl Downloader {
     pub(super) async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
         let sealed = self.request_index(from, layer.reference(), KeyKind::MiddleAndEnd).await?;
         let room = self.decoding.room_for(&sealed).await;
-        let (this, layer) = (self.origin_reads.clone(), layer.clone());
+        let (this, layer) = (self.context.reads.clone(), layer.clone());
         let mend = move || {
             this.trust.open(layer.reference(), &sealed, &room).map_err(internal)?;
             this.store.mend_index(&layer, &sealed).map_err(internal)
