@@ -18,7 +18,8 @@ const ROWS: u64 = 128;
 const BACKLOG: usize = 8;
 
 /// The kind of what is to be asked for again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum_macros::Display)]
+#[strum(serialize_all = "lowercase")]
 pub(crate) enum Topic {
     Survey,
     Jobs,
@@ -109,7 +110,7 @@ impl Glance {
         // The progress of a job is not in its row.
         let jobs = self.jobs_under_way.iter().chain(&before.jobs_under_way);
         let jobs = jobs.chain(only_in(&self.last_jobs, &before.last_jobs));
-        let busy = jobs.flat_map(|job| serde_json::from_str::<Vec<i64>>(&job.clusters).unwrap_or_default());
+        let busy = jobs.flat_map(job::Model::cluster_ids);
         let busy = busy.map(|cluster| (Topic::Jobs, Audience::Cluster(cluster)));
         changed.chain(recorded).chain(busy).collect()
     }

@@ -1,4 +1,3 @@
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -58,11 +57,5 @@ impl Clock {
     pub(crate) fn on_the_wall(&self, steady: Timestamp) -> Timestamp {
         let ago = self.steady().0.saturating_sub(steady.0);
         self.wall().minus(Duration::from_millis(u64::try_from(ago).unwrap_or(0)))
-    }
-}
-
-impl fmt::Debug for Clock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Clock").field("base", &self.base).finish_non_exhaustive()
     }
 }

@@ -31,7 +31,7 @@ const ALL_CLUSTERS: &str = "*";
 const NAMES: &str = "a host name must have 1 to 253 letters, digits, dots, dashes or underscores";
 
 /// The door for hosts, and the gRPC service for their operator.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Hosts(pub App);
 
 #[derive(Debug, thiserror::Error)]

@@ -20,7 +20,6 @@ const TIME_TO_RENEW: Duration = Duration::from_secs(120);
 const AT_ONCE: usize = 4;
 
 /// The manager as an authority.
-#[derive(Debug)]
 pub(crate) struct Issuing {
     /// Of a certificate.
     pub life: Duration,

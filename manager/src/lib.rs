@@ -174,8 +174,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     keep(tasks, "cluster secret", manager.identity.clone().watch());
     tasks.supervise("job reconciler", carry_on.run());
     if let Some(client) = pods {
-        let pods = PendingPods::new(manager.clone(), config.pending_pods);
-        keep(tasks, "pending pods", pods.run(client));
+        keep(tasks, "pending pods", PendingPods::new(manager.clone()).run(client));
     }
     let new_nodes = nodes.map(|client| new_nodes::NewNodes::new(client, config.new_nodes).run());
     new_nodes.into_iter().for_each(|run| keep(tasks, "new nodes", run));
@@ -224,7 +223,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
         (RegistriesServer::from_arc(granted.clone()), DocumentsServer::from_arc(granted));
     let registries = Gated::new(registries.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
     let documents = Gated::new(documents.max_decoding_message_size(MAX_COMMAND_BYTES), REGISTRY_REQUESTS);
-    let members = Members::new(manager, tasks.clone());
+    let members = Members { manager, tasks: tasks.clone() };
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let allowance = Allowance::default();
     let service = allowance.count(Gated::new(service, QUESTIONS), Long::RequestsOf(Component::Scheduler));

@@ -29,7 +29,6 @@ pub(crate) const KEEP_AUDITS: Duration = Duration::from_secs(90 * 24 * 3600);
 pub(crate) type App = Arc<Manager>;
 
 /// What all parts of the daemon share.
-#[derive(Debug)]
 pub(crate) struct Manager {
     pub clock: Clock,
     pub identity: Identity,

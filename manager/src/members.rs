@@ -37,10 +37,10 @@ type Outbound = ReceiverStream<Result<wire::ManagerMessage, Status>>;
 type Answers = mpsc::Sender<Result<wire::ManagerMessage, Status>>;
 
 /// The gRPC service.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Members {
-    manager: Arc<Manager>,
-    tasks: Tasks,
+    pub manager: Arc<Manager>,
+    pub tasks: Tasks,
 }
 
 /// A scheduler's peers, which it says only when they change.
@@ -113,10 +113,6 @@ impl manager_server::Manager for Members {
 }
 
 impl Members {
-    pub fn new(manager: Arc<Manager>, tasks: Tasks) -> Self {
-        Self { manager, tasks }
-    }
-
     async fn attend(self, mut inbound: Streaming<wire::MemberMessage>, caller: Caller, answers: Answers) {
         let member = match self.welcome(&mut inbound, &caller).await {
             Ok(member) => member,
@@ -235,10 +231,8 @@ impl Members {
         }
         let began = std::time::Instant::now();
         if let Some(peers) = &crowd.unwritten {
-            match crowd.written.take() {
-                Some(before) => db.change_peers(member, &before, peers, clock.wall()).await?,
-                None => db.replace_peers(member, peers.clone(), clock.wall()).await?,
-            }
+            let before = crowd.written.take();
+            db.replace_peers(member, before.as_deref(), peers, clock.wall()).await?;
             crowd.written = crowd.unwritten.take();
         }
         db.keep_alive(member.id, heard).await?;

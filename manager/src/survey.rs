@@ -198,12 +198,7 @@ impl Survey {
 
     pub async fn inspect(&self, scheduler: &member::Model, peer: String) -> Result<Report, String> {
         let _turn = self.questions.acquire().await;
-        Ok(self
-            .client(scheduler)?
-            .inspect(InspectRequest { peer })
-            .await
-            .map_err(|status| said(&status))?
-            .into_inner())
+        answer_of(self.client(scheduler)?.inspect(InspectRequest { peer }).await)
     }
 
     pub async fn locate(
@@ -212,21 +207,12 @@ impl Survey {
         tasks: Vec<Vec<u8>>,
     ) -> Result<Vec<Holder>, String> {
         let _turn = self.questions.acquire().await;
-        Ok(self
-            .client(scheduler)?
-            .locate(LocateRequest { tasks })
-            .await
-            .map_err(|status| said(&status))?
-            .into_inner()
-            .holders)
+        Ok(answer_of(self.client(scheduler)?.locate(LocateRequest { tasks }).await)?.holders)
     }
 
     pub async fn census(&self, scheduler: &member::Model) -> Result<Census, String> {
-        match tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await {
-            Ok(Ok(census)) => Ok(census.into_inner()),
-            Ok(Err(status)) => Err(said(&status)),
-            Err(_) => Err(format!("no answer in {EVERY:?}")),
-        }
+        let census = tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await;
+        answer_of(census.map_err(|_| format!("no answer in {EVERY:?}"))?)
     }
 
     fn client(&self, scheduler: &member::Model) -> Result<ObservationClient<Channel>, String> {
@@ -365,6 +351,10 @@ impl Sum {
             *sum = sum.saturating_add(*count);
         }
     }
+}
+
+fn answer_of<T>(response: tonic::Result<tonic::Response<T>>) -> Result<T, String> {
+    response.map(tonic::Response::into_inner).map_err(|status| said(&status))
 }
 
 /// `detail` names the scheduler and the error.

@@ -14,7 +14,7 @@ use crate::credentials;
 use crate::database::{Database, DbError, MOST_OF_A_USER, ROWS_AT_ONCE, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{credential, layer, placement};
-use crate::selection::{Order, Selection};
+use crate::selection::Selection;
 use crate::vault::{RegistryLogin, Vault, VaultError};
 
 /// Jobs removed in one step; the next step takes more.
@@ -131,11 +131,9 @@ impl Database {
         for (_, wanted) in selection.equal.extract_if(.., |(field, _)| *field == "outcome") {
             rows = rows.filter(sea_orm::sea_query::ExprTrait::eq(outcome(), wanted));
         }
-        rows = match selection.sort.take_if(|(field, _)| *field == "outcome") {
-            Some((_, Order::Ascending)) => rows.order_by_asc(outcome()),
-            Some((_, Order::Descending)) => rows.order_by_desc(outcome()),
-            None => rows,
-        };
+        if let Some((_, order)) = selection.sort.take_if(|(field, _)| *field == "outcome") {
+            rows = rows.order_by(outcome(), order);
+        }
         let fields =
             [Column::Id, Column::State, Column::UserId, Column::Bio, Column::Args, Column::CreatedAt];
         self.select(rows, &fields, &selection).await

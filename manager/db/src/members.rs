@@ -8,7 +8,6 @@ use sea_orm::{
     QueryOrder, QuerySelect, QueryTrait, Select,
 };
 
-use crate::connection::Transaction;
 use crate::database::{Database, DbError, ROWS_AT_ONCE, Timestamp};
 use crate::entity::member::{ActiveModel, Column, Entity, Kind, Model};
 use crate::entity::peer;
@@ -89,29 +88,49 @@ impl Database {
     }
 
     /// Replaces what this scheduler said about its peers before, unless it has registered again. A peer that stays keeps its id.
+    ///
+    /// `before` is the list that the caller has last written, if it knows that this was committed. No peer is read then: a node that joins ten
+    /// thousand keeps no writer waiting.
     pub async fn replace_peers(
         &self,
         scheduler: &Model,
-        seen: Vec<SeenPeer>,
-        now: Timestamp,
-    ) -> Result<(), DbError> {
-        let transaction = self.begin().await?;
-        let rows = peers_of(std::slice::from_ref(scheduler)).all(&transaction).await?;
-        let known = |peer::Model { name, role, address, .. }| SeenPeer { name, role, address };
-        let before: Vec<_> = rows.into_iter().map(known).collect();
-        write_difference(transaction, scheduler, [&before, &seen], now).await
-    }
-
-    /// The same for who has written `before` himself, and knows that it was committed. No row is read: a node that joins ten thousand
-    /// keeps no writer waiting.
-    pub async fn change_peers(
-        &self,
-        scheduler: &Model,
-        before: &[SeenPeer],
+        before: Option<&[SeenPeer]>,
         seen: &[SeenPeer],
         now: Timestamp,
     ) -> Result<(), DbError> {
-        write_difference(self.begin().await?, scheduler, [before, seen], now).await
+        let transaction = self.begin().await?;
+        if Entity::find().filter(as_registered(scheduler)).one(&transaction).await?.is_none() {
+            return Ok(());
+        }
+        let stored: Vec<SeenPeer>;
+        let before = match before {
+            Some(before) => before,
+            None => {
+                let rows = peers_of(std::slice::from_ref(scheduler)).all(&transaction).await?;
+                let known = |peer::Model { name, role, address, .. }| SeenPeer { name, role, address };
+                stored = rows.into_iter().map(known).collect();
+                &stored
+            }
+        };
+        let mut gone: HashSet<_> = before.iter().collect();
+        let fresh: Vec<_> = seen.iter().filter(|peer| !gone.remove(peer)).collect();
+        let gone: Vec<_> = gone.into_iter().map(|peer| peer.name.as_str()).collect();
+        for gone in gone.chunks(ROWS_AT_ONCE) {
+            offline::note_departure(&transaction, scheduler, gone, now).await?;
+        }
+        let row = |peer: &&SeenPeer| peer::ActiveModel {
+            cluster_id: Set(scheduler.cluster_id),
+            scheduler_id: Set(scheduler.id),
+            name: Set(peer.name.clone()),
+            role: Set(peer.role),
+            address: Set(peer.address.clone()),
+            created_at: Set(now.0),
+            ..Default::default()
+        };
+        for fresh in fresh.chunks(ROWS_AT_ONCE) {
+            peer::Entity::insert_many(fresh.iter().map(row)).exec_without_returning(&transaction).await?;
+        }
+        Ok(transaction.commit().await?)
     }
 
     /// The peers of schedulers that said something since then, each peer once.
@@ -128,36 +147,6 @@ impl Database {
         let pages = distinct_peers_of(schedulers).paginate(&self.connection, (*size).max(1));
         Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
     }
-}
-
-async fn write_difference(
-    transaction: Transaction,
-    scheduler: &Model,
-    [before, seen]: [&[SeenPeer]; 2],
-    now: Timestamp,
-) -> Result<(), DbError> {
-    if Entity::find().filter(as_registered(scheduler)).one(&transaction).await?.is_none() {
-        return Ok(());
-    }
-    let mut gone: HashSet<_> = before.iter().collect();
-    let fresh: Vec<_> = seen.iter().filter(|peer| !gone.remove(peer)).collect();
-    let gone: Vec<_> = gone.into_iter().map(|peer| peer.name.as_str()).collect();
-    for gone in gone.chunks(ROWS_AT_ONCE) {
-        offline::note_departure(&transaction, scheduler, gone, now).await?;
-    }
-    let row = |peer: &&SeenPeer| peer::ActiveModel {
-        cluster_id: Set(scheduler.cluster_id),
-        scheduler_id: Set(scheduler.id),
-        name: Set(peer.name.clone()),
-        role: Set(peer.role),
-        address: Set(peer.address.clone()),
-        created_at: Set(now.0),
-        ..Default::default()
-    };
-    for fresh in fresh.chunks(ROWS_AT_ONCE) {
-        peer::Entity::insert_many(fresh.iter().map(row)).exec_without_returning(&transaction).await?;
-    }
-    Ok(transaction.commit().await?)
 }
 
 fn as_registered(member: &Model) -> Condition {

@@ -2,8 +2,8 @@
 
 use sea_orm::sea_query::{Expr, ExprTrait, Func, LikeExpr};
 use sea_orm::{
-    ColumnTrait, ColumnType, Condition, EntityTrait, IdenStatic, PaginatorTrait, QueryFilter, QueryOrder,
-    Select,
+    ColumnTrait, ColumnType, Condition, EntityTrait, IdenStatic, Order, PaginatorTrait, QueryFilter,
+    QueryOrder, Select,
 };
 
 use crate::database::{Database, DbError};
@@ -12,7 +12,7 @@ use crate::database::{Database, DbError};
 const RENAMED: [(&str, &str); 2] = [("expired_at", "expires_at"), ("url", "args")];
 
 /// The rows of a list that are wanted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Selection {
     /// From 1.
     pub page: u64,
@@ -23,12 +23,6 @@ pub struct Selection {
     pub equal: Vec<(&'static str, String)>,
     /// Before the list's own order.
     pub sort: Option<(&'static str, Order)>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
-    Ascending,
-    Descending,
 }
 
 impl Selection {
@@ -63,11 +57,9 @@ impl Database {
             let texts = columns.iter().copied().filter(|column| is_text(*column));
             rows = rows.filter(texts.fold(Condition::any(), |any, column| any.add(contains(column, text))));
         }
-        rows = match selection.sort {
-            Some((field, Order::Ascending)) => rows.order_by_asc(column(field)?),
-            Some((field, Order::Descending)) => rows.order_by_desc(column(field)?),
-            None => rows,
-        };
+        if let Some((field, order)) = selection.sort.clone() {
+            rows = rows.order_by(column(field)?, order);
+        }
         let pages = rows.order_by_desc(columns[0]).paginate(&self.connection, Ord::max(selection.size, 1));
         Ok((pages.fetch_page(selection.page.saturating_sub(1)).await?, pages.num_items().await?))
     }

@@ -37,7 +37,6 @@ pub enum VaultError {
 #[derive(Debug)]
 pub struct Vault {
     key: LessSafeKey,
-    random: SystemRandom,
 }
 
 impl RegistryLogin {
@@ -67,7 +66,7 @@ impl Vault {
         let mut raw = [0; 32];
         hex::decode_to_slice(key.trim(), &mut raw).map_err(|_| VaultError::Key)?;
         let key = UnboundKey::new(&AES_256_GCM, &raw).map_err(|_| VaultError::Key)?;
-        Ok(Self { key: LessSafeKey::new(key), random: SystemRandom::new() })
+        Ok(Self { key: LessSafeKey::new(key) })
     }
 
     /// `place` is bound in: what is sealed for one registry opens for no other.
@@ -77,7 +76,7 @@ impl Vault {
 
     pub fn seal_bytes(&self, place: &str, mut text: Vec<u8>) -> Result<Vec<u8>, VaultError> {
         let mut nonce = [0; NONCE_LEN];
-        self.random.fill(&mut nonce).map_err(|_| VaultError::Random)?;
+        SystemRandom::new().fill(&mut nonce).map_err(|_| VaultError::Random)?;
         let bound = Aad::from(place.as_bytes());
         self.key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), bound, &mut text)

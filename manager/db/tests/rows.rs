@@ -197,19 +197,19 @@ async fn peers_are_what_a_living_scheduler_says() {
         peers.into_iter().map(|row| (row.name, row.id)).collect::<Vec<_>>()
     };
     let crowd: Vec<_> = (0..2500).map(|n| seen(&format!("n{n}"), PeerRole::Node)).collect();
-    db.replace_peers(&scheduler, crowd, T).await.unwrap();
+    db.replace_peers(&scheduler, None, &crowd, T).await.unwrap();
     let before = ids().await;
     assert_eq!(before.len(), 2500);
-    let some = vec![seen("n7", PeerRole::Node), seen("n8", PeerRole::Seed), seen("new", PeerRole::Node)];
-    db.replace_peers(&scheduler, some.clone(), T).await.unwrap();
+    let some = [seen("n7", PeerRole::Node), seen("n8", PeerRole::Seed), seen("new", PeerRole::Node)];
+    db.replace_peers(&scheduler, None, &some, T).await.unwrap();
     let after = ids().await;
     assert_eq!(after.len(), 3);
     assert!(after.contains(&before[7]), "a peer that stays keeps its id");
     let other = db.register(member(Kind::Scheduler, "t", "b:1"), T, T).await.unwrap();
-    db.replace_peers(&other, vec![seen("n8", PeerRole::Seed)], T).await.unwrap();
+    db.replace_peers(&other, None, &[seen("n8", PeerRole::Seed)], T).await.unwrap();
     assert_eq!(ids().await.len(), 3, "a peer of two schedulers counts once");
     let later = [seen("n7", PeerRole::Node), seen("N8", PeerRole::Seed), seen("new", PeerRole::Seed)];
-    db.change_peers(&scheduler, &some, &later, T).await.unwrap();
+    db.replace_peers(&scheduler, Some(&some[..]), &later, T).await.unwrap();
     let (names, numbers): (Vec<_>, Vec<_>) = ids().await.into_iter().unzip();
     assert_eq!(names, ["n7", "n8", "N8", "new"], "the other scheduler's stays");
     assert_eq!(numbers[0], before[7].1);

@@ -1,12 +1,14 @@
-use std::fmt;
 use std::str::FromStr;
+
+use strum_macros::{Display, FromRepr};
 
 /// The remedy for a refused change to another user's job, schedule or content.
 pub(crate) const ASK_FOR_ALL_JOBS: &str =
     "ask that user, or an administrator for the permission all-jobs, which a token also needs as a scope";
 
 /// What a request is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, FromRepr)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum Resource {
     Clusters,
     Schedulers,
@@ -17,8 +19,11 @@ pub(crate) enum Resource {
     AllJobs,
     Users,
     Roles,
+    #[strum(to_string = "oidc-providers")]
     Providers,
+    #[strum(to_string = "personal-access-tokens")]
     Tokens,
+    #[strum(to_string = "registry-credentials")]
     Credentials,
     Audits,
     /// What peers hold, and the containers that they have started.
@@ -30,39 +35,31 @@ pub(crate) enum Resource {
 }
 
 /// Who may use a route.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display)]
 pub(crate) enum Permission {
     /// Everybody, without a login.
+    #[strum(to_string = "open")]
     Open,
+    #[strum(to_string = "read {0}")]
     Read(Resource),
+    #[strum(to_string = "write {0}")]
     Write(Resource),
     /// Every user, for what is the user's own: a password, tokens.
+    #[strum(to_string = "keep own {0}")]
     Own(Resource),
 }
 
-const NAMES: &[(Resource, &str)] = &[
-    (Resource::Clusters, "clusters"),
-    (Resource::Schedulers, "schedulers"),
-    (Resource::SeedPeers, "seed-peers"),
-    (Resource::Peers, "peers"),
-    (Resource::Jobs, "jobs"),
-    (Resource::AllJobs, "all-jobs"),
-    (Resource::Users, "users"),
-    (Resource::Roles, "roles"),
-    (Resource::Providers, "oidc-providers"),
-    (Resource::Tokens, "personal-access-tokens"),
-    (Resource::Credentials, "registry-credentials"),
-    (Resource::Audits, "audits"),
-    (Resource::Tasks, "tasks"),
-    (Resource::Hosts, "hosts"),
-    (Resource::Support, "support"),
-];
+impl Resource {
+    fn all() -> impl Iterator<Item = Self> {
+        (0..).map_while(Self::from_repr)
+    }
+}
 
 impl Permission {
     /// All that there are.
     pub fn all() -> impl Iterator<Item = Self> {
-        let of = |(resource, _)| [Self::Read(resource), Self::Write(resource), Self::Own(resource)];
-        NAMES.iter().copied().flat_map(of).filter(|permission| match permission {
+        let of = |resource| [Self::Read(resource), Self::Write(resource), Self::Own(resource)];
+        Resource::all().flat_map(of).filter(|permission| match permission {
             Self::Open | Self::Read(_) | Self::Write(_) => true,
             Self::Own(resource) => matches!(resource, Resource::Users | Resource::Tokens),
         })
@@ -89,32 +86,14 @@ impl Permission {
     }
 }
 
-impl fmt::Display for Resource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = NAMES.iter().find(|(resource, _)| resource == self).map_or("", |(_, name)| name);
-        f.write_str(name)
-    }
-}
-
-impl fmt::Display for Permission {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open => f.write_str("open"),
-            Self::Read(resource) => write!(f, "read {resource}"),
-            Self::Write(resource) => write!(f, "write {resource}"),
-            Self::Own(resource) => write!(f, "keep own {resource}"),
-        }
-    }
-}
-
 impl FromStr for Resource {
     type Err = String;
 
     /// Dragonfly's scopes are in the singular: `job`, `cluster`.
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = NAMES.iter().find(|(_, name)| *name == text || name.strip_suffix('s') == Some(text));
-        known.map(|(resource, _)| *resource).ok_or_else(|| {
-            let names: Vec<_> = NAMES.iter().map(|(_, name)| *name).collect();
+        let is_named = |name: String| name == text || name.strip_suffix('s') == Some(text);
+        Self::all().find(|resource| is_named(resource.to_string())).ok_or_else(|| {
+            let names: Vec<_> = Self::all().map(|resource| resource.to_string()).collect();
             let text: String = text.chars().take(64).collect();
             format!("there is no scope {text:?}; scopes are {}, each also with :read", names.join(", "))
         })

@@ -1,6 +1,5 @@
 //! Sets of permissions, and the words in which roles and the scopes of tokens name them: `jobs`, `jobs:read`.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -15,9 +14,11 @@ pub(crate) const MAX_RIGHTS: usize = 64;
 const VOUCHED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// One word.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum_macros::Display)]
 pub(crate) enum Right {
+    #[strum(transparent)]
     All(Resource),
+    #[strum(to_string = "{0}:read")]
     Read(Resource),
 }
 
@@ -137,15 +138,6 @@ impl FromStr for Right {
         match word.strip_suffix(":read") {
             Some(resource) => resource.parse().map(Self::Read),
             None => word.parse().map(Self::All),
-        }
-    }
-}
-
-impl fmt::Display for Right {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::All(resource) => write!(f, "{resource}"),
-            Self::Read(resource) => write!(f, "{resource}:read"),
         }
     }
 }

@@ -42,7 +42,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const LEAST_TIME: Duration = Duration::from_secs(60);
 
 /// Drives jobs; one per manager.
-#[derive(Debug)]
 pub(crate) struct CarryOn {
     manager: Arc<Manager>,
     tasks: Tasks,
@@ -207,10 +206,7 @@ impl CarryOn {
             None => Driver::load(&self.site, &pending, failure, deadline).await?,
         };
         let driver = holding.driver.insert(driver);
-        if has_failed {
-            driver.note_failed_member();
-        }
-        driver.step().await?;
+        driver.step(has_failed).await?;
         Ok(Some(if driver.is_idle() { IDLE_STEP_EVERY } else { STEP_EVERY }))
     }
 }

@@ -34,7 +34,6 @@ const AWAITS_OTHER_JOB: &str = "waiting for the registry of another job of this 
 const NODES_EVERY: Duration = Duration::from_secs(15);
 
 /// The parts that all drivers of a manager share.
-#[derive(Debug)]
 pub(super) struct Site {
     pub manager: Arc<Manager>,
     pub schedulers: Schedulers,
@@ -105,17 +104,14 @@ impl<'a> Driver<'a> {
         (self.runs.len() == pending.len()).then_some(self)
     }
 
-    /// Notes that another job of the request has failed. The content of a failed request is not kept.
-    pub fn note_failed_member(&mut self) {
-        self.has_failed_member = true;
-    }
-
     /// True when no peer has made progress for so long that fewer steps will do.
     pub fn is_idle(&self) -> bool {
         self.moved.elapsed() > START_WAIT
     }
 
-    pub async fn step(&mut self) -> Result<(), DbError> {
+    /// `has_failed_member` says that another job of the request has failed. The content of a failed request is not kept.
+    pub async fn step(&mut self, has_failed_member: bool) -> Result<(), DbError> {
+        self.has_failed_member |= has_failed_member;
         let Some(views) = self.views().await?.filter(|_| !self.runs.is_empty()) else { return Ok(()) };
         let listed = self.list_nodes(&views).await;
         self.has_current_nodes = listed != Ok(false);

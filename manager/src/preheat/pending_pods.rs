@@ -19,7 +19,6 @@ use super::pod_models::{self, PodModel};
 use super::request::{self, PreheatArgs};
 use super::warm_up::NOBODY;
 use crate::auth::reach::Reach;
-use crate::config::PendingPodsConfig;
 use crate::manager::App;
 
 /// The API server answers version 0 from its cache, and begins with the pods that exist.
@@ -53,7 +52,6 @@ const REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 pub(crate) struct PendingPods {
     app: App,
-    config: PendingPodsConfig,
     /// The time of the last job, by cause. It saves a query for each replica of a pod.
     known: LruCache<String, Timestamp>,
     /// The jobs that this manager has started within [`PERIOD`].
@@ -112,9 +110,9 @@ pub(crate) enum Skipped {
 }
 
 impl PendingPods {
-    pub fn new(app: App, config: PendingPodsConfig) -> Self {
+    pub fn new(app: App) -> Self {
         let (known, skipped) = (LruCache::new(REMEMBERED), LruCache::new(SKIPPED_PODS));
-        Self { app, config, known, started: VecDeque::new(), skipped }
+        Self { app, known, started: VecDeque::new(), skipped }
     }
 
     /// Runs for as long as the manager does.
@@ -242,7 +240,8 @@ impl PendingPods {
         self.started.extend(started.take_if(|_| is_model));
         let Some((args, resolved)) = resolved else { return Ok(self.app.clock.wall()) };
         // A tenant's reach keeps the stored credentials and `origin.dockerConfig` from the job.
-        let reach = if self.config.stored_logins { Reach::Whole } else { Reach::Only(vec![cluster]) };
+        let has_logins = self.app.config.pending_pods.stored_logins;
+        let reach = if has_logins { Reach::Whole } else { Reach::Only(vec![cluster]) };
         let wish = Wish {
             clusters: vec![cluster],
             resolved,
@@ -290,7 +289,7 @@ impl PendingPods {
     /// The id of the cluster, if it can take another job now.
     async fn cluster_with_room(&self, namespace: &str, registry: &str) -> Result<i64, Skipped> {
         let db = &self.app.db;
-        let cluster = match self.config.cluster.as_str() {
+        let cluster = match self.app.config.pending_pods.cluster.as_str() {
             "" => db.default_cluster(self.app.clock.wall()).await?,
             name => db.cluster_named(name).await?.ok_or_else(|| Skipped::NoCluster(name.to_owned()))?,
         };

@@ -1,6 +1,5 @@
 //! Who asks, and whether they may.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -45,24 +44,17 @@ const NOTE_USE_WITHIN: Duration = Duration::from_millis(500);
 pub(super) struct Remote(pub IpAddr);
 
 /// What a caller has shown; with the id of its row.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, strum_macros::Display)]
 pub(super) enum Credential {
+    #[strum(to_string = "password")]
     Password,
+    #[strum(to_string = "token {0}")]
     Token(i64),
+    #[strum(to_string = "session {0}")]
     Session(i64),
     /// A token of the service account for preheats.
+    #[strum(to_string = "service account token")]
     Kubernetes,
-}
-
-impl fmt::Display for Credential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Password => f.write_str("password"),
-            Self::Token(id) => write!(f, "token {id}"),
-            Self::Session(id) => write!(f, "session {id}"),
-            Self::Kubernetes => f.write_str("service account token"),
-        }
-    }
 }
 
 /// What is kept of a session's two secrets.

@@ -16,7 +16,7 @@ use super::applications;
 use super::audit::{self, Changed};
 use super::body::{Sent, ignoring};
 use super::dependents::{self, Dependent, DependentKind, Dependents};
-use super::error::ApiError;
+use super::error::{ApiError, require};
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
 use super::versions::{IfMatch, Shown, Tagged};
@@ -131,10 +131,8 @@ pub(super) async fn create(
 ) -> Changed<Tagged<ClusterView>> {
     caller.needs_all_clusters("create a cluster")?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
-        return Err(ApiError::bad("a cluster's name must have 1 to 64 letters, digits, '.', '_' or '-'")
-            .about("name"));
-    }
+    let is_name = (1..=MAX_NAME_CHARS).contains(&new.name.len()) && new.name.chars().all(word);
+    require(is_name, "name", "a cluster's name must have 1 to 64 letters, digits, '.', '_' or '-'")?;
     let with = ClusterPatch { bio: Some(new.bio), scopes: new.scopes, ..ClusterPatch::default() };
     let cluster =
         app.db.add_cluster(&new.name, with.check().map_err(ApiError::bad)?, app.clock.wall()).await?;

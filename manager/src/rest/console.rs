@@ -15,7 +15,7 @@ const NONCE: &str = "__NONCE__";
 struct Built;
 
 /// Every page is the same file: its script looks at the address.
-pub(super) async fn page() -> Result<Response, ApiError> {
+pub(super) async fn page() -> Result<impl IntoResponse, ApiError> {
     let missing = || {
         ApiError::not_found(
             "this manager was built without its console; run `cargo xtask console`, then build it again",
@@ -27,11 +27,8 @@ pub(super) async fn page() -> Result<Response, ApiError> {
         "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-{nonce}'; img-src 'self' data:; \
          connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
-    Ok((
-        [(header::CONTENT_SECURITY_POLICY, policy)],
-        Html(String::from_utf8_lossy(&file.data).replace(NONCE, &nonce)),
-    )
-        .into_response())
+    let html = Html(String::from_utf8_lossy(&file.data).replace(NONCE, &nonce));
+    Ok(([(header::CONTENT_SECURITY_POLICY, policy)], html))
 }
 
 /// Their names change with their content.

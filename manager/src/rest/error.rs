@@ -149,6 +149,11 @@ impl From<IdentityError> for ApiError {
     }
 }
 
+/// Refuses a request whose `field` has this problem, unless the field is valid.
+pub(super) fn require(is_valid: bool, field: &str, problem: &str) -> Result<(), ApiError> {
+    if is_valid { Ok(()) } else { Err(ApiError::bad(problem).about(field)) }
+}
+
 pub(super) fn internal(error: &dyn std::error::Error) -> ApiError {
     tracing::error!("a request failed: {}", chain(error));
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the manager failed; see its log")

@@ -16,7 +16,7 @@ use tokio::sync::broadcast;
 
 use super::access::{Call, Caller};
 use super::error::ApiError;
-use super::openapi::{Answered, Input, Operation, Output};
+use super::openapi::{Answered, Operation, Output};
 use super::serve::{Ending, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS};
 use crate::auth::permission::{Permission, Resource};
 use crate::auth::reach::Reach;
@@ -43,7 +43,7 @@ struct Listener {
 pub(super) async fn listen(
     Call { app, caller }: Call,
     Extension(Streams(places)): Extension<Streams>,
-    Ending(ending): Ending,
+    ending: Option<Extension<Ending>>,
     headers: HeaderMap,
 ) -> Result<Answered<Event>, ApiError> {
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -55,11 +55,12 @@ pub(super) async fn listen(
         let problem = "too many event streams are open; poll instead";
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(WHEN_FULL)
     })?;
+    let Extension(Ending(ending)) = ending.unwrap_or_default();
     let notices = app.changes.listen();
     let listener = Listener { app, headers, address: caller.address, notices, _place: place };
     let later = stream::unfold(listener, Listener::next).flat_map(stream::iter);
     let topics = stream::iter([Topic::Everything]).chain(later).take_until(ending.cancelled_owned());
-    let events = topics.map(|topic| Ok::<_, Infallible>(Event::default().data(word(topic))));
+    let events = topics.map(|topic| Ok::<_, Infallible>(Event::default().data(topic.to_string())));
     // nginx would hold them back.
     Ok(([("x-accel-buffering", "no")], Sse::new(events)).into_response().into())
 }
@@ -80,22 +81,11 @@ impl Listener {
     }
 }
 
-fn word(topic: Topic) -> &'static str {
-    match topic {
-        Topic::Survey => "survey",
-        Topic::Jobs => "jobs",
-        Topic::Audits => "audits",
-        Topic::Everything => "everything",
-    }
-}
-
 impl Default for Streams {
     fn default() -> Self {
         Self(Quotas::new(MAX_CONNECTIONS_PER_ADDRESS / 2).of_all(MAX_CONNECTIONS / 2))
     }
 }
-
-impl Input for Ending {}
 
 impl Output for Event {
     fn describe(operation: &mut Operation<'_>) {

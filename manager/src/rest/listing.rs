@@ -5,7 +5,6 @@ use std::marker::PhantomData;
 
 use axum::extract::FromRequestParts;
 use d7y_manager_db::{Order, Selection};
-use http::Uri;
 use http::request::Parts;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,7 +29,6 @@ pub(super) trait Listed: Serialize + JsonSchema {
 /// The rows that a request asks for.
 pub(super) struct Listing<T> {
     page: PageQuery,
-    uri: Uri,
     selection: Selection,
     of: PhantomData<fn() -> T>,
 }
@@ -47,15 +45,14 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
             match &*key {
                 "search" => selection.search = Some(value).filter(|text| !text.is_empty()),
                 "sort" => {
-                    let (name, order) = value
-                        .strip_prefix('-')
-                        .map_or((&*value, Order::Ascending), |name| (name, Order::Descending));
+                    let (name, order) =
+                        value.strip_prefix('-').map_or((&*value, Order::Asc), |name| (name, Order::Desc));
                     selection.sort = known(name, &[T::FIELDS, T::TIMES].concat()).map(|field| (field, order));
                 }
                 name => selection.equal.extend(known(name, T::FIELDS).map(|field| (field, value))),
             }
         }
-        Ok(Self { page, uri: parts.uri.clone(), selection, of: PhantomData })
+        Ok(Self { page, selection, of: PhantomData })
     }
 }
 
@@ -80,14 +77,14 @@ impl<T: Listed> Listing<T> {
 
     /// The page that it has cut.
     pub fn answer(&self, page: impl IntoIterator<Item = T>, total: u64) -> Page<T> {
-        self.page.answer(&self.uri, &page.into_iter().collect::<Vec<_>>(), total)
+        self.page.answer(&page.into_iter().collect::<Vec<_>>(), total)
     }
 
     /// The page of a list that is at hand.
     pub fn cut(&self, all: impl IntoIterator<Item = T>) -> Page<T> {
         let Selection { search, equal, sort, .. } = &self.selection;
         if self.selection.is_plain() {
-            return self.page.cut(&self.uri, all.into_iter());
+            return self.page.cut(all.into_iter());
         }
         let search = search.as_deref().map(str::to_lowercase);
         let fits = |row: &Value| {
@@ -98,11 +95,11 @@ impl<T: Listed> Listing<T> {
         let mut found: Vec<_> =
             all.into_iter().map(|row| (json!(row), row)).filter(|(row, _)| fits(row)).collect();
         match *sort {
-            Some((field, Order::Ascending)) => found.sort_by(|(a, _), (b, _)| order(&a[field], &b[field])),
-            Some((field, Order::Descending)) => found.sort_by(|(a, _), (b, _)| order(&b[field], &a[field])),
+            Some((field, Order::Desc)) => found.sort_by(|(a, _), (b, _)| order(&b[field], &a[field])),
+            Some((field, _)) => found.sort_by(|(a, _), (b, _)| order(&a[field], &b[field])),
             None => {}
         }
-        self.page.cut(&self.uri, found.into_iter().map(|(_, row)| row))
+        self.page.cut(found.into_iter().map(|(_, row)| row))
     }
 }
 

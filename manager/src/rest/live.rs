@@ -10,7 +10,7 @@ use d7y_origin::image::{ImageName, Platform};
 use d7y_proto::observe::{Holder, LocateRequest, Peer, Task, Vitals};
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::future::join_all;
-use http::{StatusCode, Uri};
+use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -254,7 +254,6 @@ pub(super) async fn peers(
     Call { app, caller }: Call,
     Query(which): Query<WhichPeers>,
     page: PageQuery,
-    uri: Uri,
 ) -> Incomplete<Page<LivePeer>> {
     let surveyed = app.survey.clusters();
     let fits = |peer: &Peer| {
@@ -269,7 +268,7 @@ pub(super) async fn peers(
     };
     let found: Vec<_> = surveyed.order(which.sort).iter().copied().filter(is_found).collect();
     let shown = page.of(&found).iter().map(|place| LivePeer::new(place.cluster, surveyed.peer_at(*place)));
-    let rows = page.answer(&uri, &shown.collect::<Vec<_>>(), found.len() as u64);
+    let rows = page.answer(&shown.collect::<Vec<_>>(), found.len() as u64);
     Incomplete(gaps(&app, &caller, which.cluster), rows)
 }
 

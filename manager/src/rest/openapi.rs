@@ -89,6 +89,7 @@ impl Operation<'_> {
 
 impl<T> Input for State<T> {}
 impl<T> Input for Extension<T> {}
+impl<T> Input for Option<Extension<T>> {}
 impl<T> Input for Path<T> {}
 impl Input for Uri {}
 impl Input for HeaderMap {}

@@ -28,8 +28,8 @@ struct PageParameters {
 }
 
 /// A page that there can be: the rows before it can be counted, in the database too.
-#[derive(Debug, Clone, Copy)]
 pub(super) struct PageQuery {
+    uri: Uri,
     /// From 1.
     number: u64,
     size: u64,
@@ -57,60 +57,57 @@ impl Input for PageQuery {
     }
 }
 
-impl TryFrom<PageParameters> for PageQuery {
-    type Error = String;
-
-    fn try_from(given: PageParameters) -> Result<Self, String> {
-        let number = given.page.unwrap_or(1).max(1);
-        let size = given.per_page.unwrap_or(DEFAULT_PER_PAGE).clamp(1, MAX_PER_PAGE);
-        match number.checked_mul(size).is_some_and(|rows| i64::try_from(rows).is_ok()) {
-            true => Ok(Self { number, size }),
-            false => Err(format!("there is no page {number}; the Link header of page 1 names the last page")),
-        }
-    }
-}
-
 impl<S: Send + Sync> FromRequestParts<S> for PageQuery {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let given = Query::<PageParameters>::from_request_parts(parts, state).await;
-        let malformed = |_| ApiError::bad("page and per_page must be whole numbers of at least 1");
-        given.map_err(malformed)?.0.try_into().map_err(|problem: String| ApiError::bad(problem))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Self::new(parts.uri.clone())
     }
 }
 
 impl PageQuery {
-    pub fn selection(self) -> Selection {
+    fn new(uri: Uri) -> Result<Self, ApiError> {
+        let malformed = |_| ApiError::bad("page and per_page must be whole numbers of at least 1");
+        let Query(PageParameters { page, per_page }) = Query::try_from_uri(&uri).map_err(malformed)?;
+        let number = page.unwrap_or(1).max(1);
+        let size = per_page.unwrap_or(DEFAULT_PER_PAGE).clamp(1, MAX_PER_PAGE);
+        if number.checked_mul(size).is_none_or(|rows| i64::try_from(rows).is_err()) {
+            let problem = format!("there is no page {number}; the Link header of page 1 names the last page");
+            return Err(ApiError::bad(problem));
+        }
+        Ok(Self { uri, number, size })
+    }
+
+    pub fn selection(&self) -> Selection {
         Selection::page(self.number, self.size)
     }
 
     /// The page of a list that is at hand.
-    pub fn cut<T: Serialize>(self, uri: &Uri, all: impl Iterator<Item = T>) -> Page<T> {
+    pub fn cut<T: Serialize>(&self, all: impl Iterator<Item = T>) -> Page<T> {
         let all: Vec<T> = all.collect();
-        self.answer(uri, self.of(&all), all.len() as u64)
+        self.answer(self.of(&all), all.len() as u64)
     }
 
-    pub fn of<T>(self, all: &[T]) -> &[T] {
+    pub fn of<'a, T>(&self, all: &'a [T]) -> &'a [T] {
         let end_of = |page: u64| usize::try_from(page * self.size).unwrap_or(usize::MAX).min(all.len());
         &all[end_of(self.number - 1)..end_of(self.number)]
     }
 
     /// A page, with links to the others as GitHub has them (RFC 8288).
-    pub fn answer<T: Serialize>(self, uri: &Uri, page: &[T], total: u64) -> Page<T> {
+    pub fn answer<T: Serialize>(&self, page: &[T], total: u64) -> Page<T> {
         let mut response = Json(page).into_response();
         response.headers_mut().insert("x-total-count", total.into());
-        if let Ok(links) = HeaderValue::from_bytes(self.links(uri, total).as_bytes()) {
+        if let Ok(links) = HeaderValue::from_bytes(self.links(total).as_bytes()) {
             response.headers_mut().insert(header::LINK, links);
         }
         response.into()
     }
 
-    fn links(self, uri: &Uri, total: u64) -> String {
+    fn links(&self, total: u64) -> String {
         let is_filter = |pair: &&str| !matches!(pair.split('=').next(), Some("" | "page" | "per_page"));
-        let pairs = uri.query().unwrap_or_default().split('&');
+        let pairs = self.uri.query().unwrap_or_default().split('&');
         let filters: String = pairs.filter(is_filter).flat_map(|pair| [pair, "&"]).collect();
-        let path = uri.path();
+        let path = self.uri.path();
         let (at, size) = (self.number, self.size);
         let last = total.div_ceil(size).max(1);
         let links = [
@@ -132,20 +129,20 @@ mod tests {
 
     #[test]
     fn links_lead_to_the_other_pages() {
-        let query = |page, per_page| PageQuery::try_from(PageParameters { page, per_page }).expect("a page");
+        let query = |uri| PageQuery::new(Uri::from_static(uri)).expect("a page");
         let relations = |query: PageQuery, total| {
-            let links = query.links(&Uri::from_static("/x"), total);
+            let links = query.links(total);
             links
                 .split(", ")
                 .map(|link| link.replace("</x?page=", "").replace("; rel=", " "))
                 .collect::<Vec<_>>()
         };
         assert_eq!(
-            relations(query(None, None), 25),
+            relations(query("/x"), 25),
             [r#"2&per_page=10> "next""#, r#"1&per_page=10> "first""#, r#"3&per_page=10> "last""#]
         );
-        assert_eq!(relations(query(Some(3), None), 25)[0], r#"2&per_page=10> "prev""#);
-        assert_eq!(query(Some(0), Some(0)).selection(), Selection::page(1, 1));
-        assert_eq!(relations(query(Some(9), Some(5)), 0).len(), 3);
+        assert_eq!(relations(query("/x?page=3"), 25)[0], r#"2&per_page=10> "prev""#);
+        assert_eq!(query("/x?page=0&per_page=0").selection(), Selection::page(1, 1));
+        assert_eq!(relations(query("/x?page=9&per_page=5"), 0).len(), 3);
     }
 }

@@ -9,7 +9,6 @@ use d7y_manager_db::{JobState, Kind, PlacementState, Selection, Stored};
 use d7y_origin::image::ImageName;
 use d7y_types::Sha256Digest;
 use futures_util::future::join_all;
-use http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -83,7 +82,6 @@ pub(super) async fn list(
     Call { app, caller }: Call,
     Query(query): Query<PreheatedQuery>,
     page: PageQuery,
-    uri: Uri,
 ) -> Paged<Preheated> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let mut jobs = jobs_named(&app, &caller, &query.image).await?;
@@ -110,7 +108,7 @@ pub(super) async fn list(
         row.tenures = reports.tenures(&row.tasks);
         row.tenures.retain(|tenure| tenure.cluster_id == brought.cluster.id);
     }
-    Ok(page.answer(&uri, &rows, all.len() as u64))
+    Ok(page.answer(&rows, all.len() as u64))
 }
 
 /// The content that earlier jobs have preheated under this name, one variant for each manifest or list of files.

@@ -16,7 +16,7 @@ use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::dependents::{self, Dependent, DependentKind, Dependents};
-use super::error::ApiError;
+use super::error::{ApiError, require};
 use super::listing::{Listed, Listing};
 use super::login;
 use super::pages::{Paged, time};
@@ -266,11 +266,8 @@ fn check(row: &provider::Model) -> Result<(), ApiError> {
 }
 
 fn check_needed(field: &str, text: &str) -> Result<(), ApiError> {
-    if text.is_empty() {
-        Err(ApiError::bad(format!("{field} is required")).about(field))
-    } else {
-        check_text(field, text)
-    }
+    require(!text.is_empty(), field, &format!("{field} is required"))?;
+    check_text(field, text)
 }
 
 async fn authorization_url(app: &App, row: &provider::Model) -> Result<String, ApiError> {

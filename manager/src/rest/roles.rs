@@ -11,7 +11,7 @@ use serde_json::json;
 use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
-use super::error::ApiError;
+use super::error::{ApiError, require};
 use super::listing::{Listed, Listing};
 use super::pages::Paged;
 use super::versions::{IfMatch, Shown, Tagged};
@@ -142,24 +142,14 @@ fn is_within(caller: &Caller, rights: &Rights, subject: &str) -> Result<(), ApiE
 pub(super) fn check_label(name: &str) -> Result<(), ApiError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let fits = name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || "._-".contains(c));
-    match fits && name.len() <= MAX_LABEL_CHARS {
-        true => Ok(()),
-        false => Err(ApiError::bad(
-            "the name must have 1 to 64 lowercase letters, digits, '.', '_' or '-', and start with a letter or digit",
-        )
-        .about("name")),
-    }
+    let problem = "the name must have 1 to 64 lowercase letters, digits, '.', '_' or '-', and start with a letter or digit";
+    require(fits && name.len() <= MAX_LABEL_CHARS, "name", problem)
 }
 
 /// Refuses what not every database can keep.
 pub(super) fn check_text(field: &str, text: &str) -> Result<(), ApiError> {
-    match text.chars().count() <= MAX_TEXT_CHARS && !text.contains(char::is_control) {
-        true => Ok(()),
-        false => {
-            Err(ApiError::bad(format!("{field} must be one line of at most {MAX_TEXT_CHARS} characters"))
-                .about(field))
-        }
-    }
+    let is_line = text.chars().count() <= MAX_TEXT_CHARS && !text.contains(char::is_control);
+    require(is_line, field, &format!("{field} must be one line of at most {MAX_TEXT_CHARS} characters"))
 }
 
 /// As a row has them.

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{ConnectInfo, FromRequestParts};
+use axum::extract::ConnectInfo;
 use axum::response::{IntoResponse, Response};
 use d7y_chassis::Tasks;
 use d7y_chassis::quotas::Quotas;
 use d7y_identity::{Stream, Web};
-use http::request::Parts;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -59,14 +58,6 @@ impl Default for Limits {
 /// Cancelled when a request's connection is to end: an answer that has no end of its own ends then.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ending(pub CancellationToken);
-
-impl<S: Send + Sync> FromRequestParts<S> for Ending {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(parts.extensions.get().cloned().unwrap_or_default())
-    }
-}
 
 /// What is spoken with whom.
 pub(crate) struct Door {
@@ -136,20 +127,13 @@ impl Server {
         let mut connection = std::pin::pin!(connection);
         let (closing, stopping) = (self.tasks.shutdown().closing(), self.tasks.shutdown().stopping());
         let ended = tokio::select! {
-            ended = connection.as_mut() => Some(ended),
-            () = closing.cancelled() => None,
-            () = tokio::time::sleep(self.limits.connection) => None,
-        };
-        let ended = match ended {
-            Some(ended) => ended,
-            None => {
+            ended = connection.as_mut() => ended,
+            _ = closing.run_until_cancelled(tokio::time::sleep(self.limits.connection)) => {
                 ending.0.cancel();
                 connection.as_mut().graceful_shutdown();
                 let last = tokio::time::timeout(self.limits.last, connection);
-                match stopping.run_until_cancelled(last).await {
-                    Some(Ok(ended)) => ended,
-                    _ => return,
-                }
+                let Some(Ok(ended)) = stopping.run_until_cancelled(last).await else { return };
+                ended
             }
         };
         if let Err(error) = ended {
@@ -221,7 +205,7 @@ mod tests {
             .route("/", get(|| async { "ok" }))
             .route(
                 "/long",
-                get(|Ending(ending): Ending| async move {
+                get(|axum::Extension(Ending(ending)): axum::Extension<Ending>| async move {
                     ending.cancelled().await;
                     "told"
                 }),

@@ -12,7 +12,7 @@ use super::access::{Call, Caller, Credential};
 use super::audit::{self, Changed};
 use super::body::{Sent, ignoring};
 use super::dependents::{self, Dependent, DependentKind, Dependents};
-use super::error::ApiError;
+use super::error::{ApiError, require};
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
 use super::roles::{self, check_text};
@@ -89,11 +89,8 @@ pub(super) async fn create(
     Sent(request): Sent<TokenRequest>,
 ) -> Changed<Json<MadeToken>> {
     check_text("name", &request.name)?;
-    if request.name.trim().is_empty() || request.name.chars().count() > MAX_NAME_CHARS {
-        return Err(
-            ApiError::bad("a token's name must have 1 to 64 characters, and not only spaces").about("name")
-        );
-    }
+    let is_name = !request.name.trim().is_empty() && request.name.chars().count() <= MAX_NAME_CHARS;
+    require(is_name, "name", "a token's name must have 1 to 64 characters, and not only spaces")?;
     if request.user_id.is_some_and(|id| id != caller.user_id) {
         let problem = "a token always belongs to the user who creates it; sign in as that user";
         return Err(ApiError::forbidden(problem).about("user_id"));
@@ -106,9 +103,8 @@ pub(super) async fn create(
         return Err(ApiError::forbidden(problem));
     }
     let expires_at = request.expired_at.as_deref().map(expiry).transpose()?;
-    if expires_at.is_some_and(|at| at <= app.clock.wall()) {
-        return Err(ApiError::bad("the expiry time must be in the future").about("expired_at"));
-    }
+    let is_ahead = expires_at.is_none_or(|at| at > app.clock.wall());
+    require(is_ahead, "expired_at", "the expiry time must be in the future")?;
     if caller.until.is_some_and(|until| expires_at.is_none_or(|at| at > until)) {
         let problem = "a token cannot create a token that outlives it; set an earlier expired_at";
         return Err(ApiError::forbidden(problem));

@@ -14,7 +14,7 @@ use super::access::Call;
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::dependents::{self, Dependents};
-use super::error::ApiError;
+use super::error::{ApiError, require};
 use super::listing::{Listed, Listing};
 use super::login;
 use super::pages::{Paged, time};
@@ -136,10 +136,8 @@ pub(super) async fn own(Call { app, caller }: Call) -> Result<Json<Oneself>, Api
 
 pub(super) async fn create(Call { app, caller }: Call, Sent(new): Sent<NewUser>) -> Changed<Json<MadeUser>> {
     let role = roles::to_give(&app, &caller, &new.role).await?;
-    if !login::is_name(&new.name) {
-        return Err(ApiError::bad("a user's name must have 1 to 64 letters, digits, '.', '_', '-' or '@'")
-            .about("name"));
-    }
+    let problem = "a user's name must have 1 to 64 letters, digits, '.', '_', '-' or '@'";
+    require(login::is_name(&new.name), "name", problem)?;
     check_clusters(&app, new.clusters.as_deref()).await?;
     let made_up = new.password.is_none().then(identity::random_password);
     let password = new.password.or_else(|| made_up.clone().map(Secret::new)).unwrap_or_default();
@@ -286,13 +284,9 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Opti
 }
 
 fn check_password(field: &str, password: &Secret) -> Result<(), ApiError> {
-    match (MIN_PASSWORD_CHARS..=MAX_PASSWORD_CHARS).contains(&password.expose().chars().count()) {
-        true => Ok(()),
-        false => Err(ApiError::bad(format!(
-            "a password must have {MIN_PASSWORD_CHARS} to {MAX_PASSWORD_CHARS} characters"
-        ))
-        .about(field)),
-    }
+    let fits = (MIN_PASSWORD_CHARS..=MAX_PASSWORD_CHARS).contains(&password.expose().chars().count());
+    let problem = format!("a password must have {MIN_PASSWORD_CHARS} to {MAX_PASSWORD_CHARS} characters");
+    require(fits, field, &problem)
 }
 
 fn view(user: &user::Model) -> UserView {

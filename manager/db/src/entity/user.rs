@@ -1,7 +1,8 @@
 use super::*;
 
 /// The name of a row of `role`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, DeriveValueType)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, DeriveValueType, strum_macros::Display)]
+#[strum(serialize_all = "lowercase")]
 #[sea_orm(value_type = "String")]
 pub enum Role {
     /// May do everything.
@@ -9,6 +10,7 @@ pub enum Role {
     /// May look at clusters, peers and jobs.
     Guest,
     /// May do what its row says.
+    #[strum(transparent)]
     Custom(String),
 }
 
@@ -27,16 +29,6 @@ impl std::str::FromStr for Role {
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         Ok(name.into())
-    }
-}
-
-impl std::fmt::Display for Role {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Root => "root",
-            Self::Guest => "guest",
-            Self::Custom(name) => name,
-        })
     }
 }
 

@@ -63,7 +63,7 @@ async fn a_wave_is_of_those_who_wait_with_one_platform_and_keeps_its_distance() 
     };
     let scheduler = db.register(member(Kind::Scheduler, "s", "s:1"), T, T).await.unwrap();
     let seen = |name: &str| SeenPeer { name: name.into(), role: PeerRole::Node, address: "n:1".into() };
-    db.replace_peers(&scheduler, ["a", "b", "c"].map(seen).into(), T).await.unwrap();
+    db.replace_peers(&scheduler, None, &["a", "b", "c"].map(seen), T).await.unwrap();
     for (peer, platform) in [("a", "arm"), ("a", "amd"), ("b", "amd"), ("c", "arm"), ("gone", "amd")] {
         db.keep_warm_up(node(peer, platform)).await.unwrap();
     }

@@ -55,8 +55,8 @@ async fn a_member_that_has_moved_is_not_silenced_by_the_replica_that_it_left() {
     let peer = |name: &str| vec![SeenPeer { name: name.into(), role: PeerRole::Node, address: "n:1".into() }];
     let before = old.register(member(Kind::Scheduler, "s", "a:1"), seconds(9), T).await.unwrap();
     let after = new.register(member(Kind::Scheduler, "s", "a:1"), T, T).await.unwrap();
-    new.replace_peers(&after, peer("newer"), T).await.unwrap();
-    old.replace_peers(&before, peer("older"), T).await.unwrap();
+    new.replace_peers(&after, None, &peer("newer"), T).await.unwrap();
+    old.replace_peers(&before, None, &peer("older"), T).await.unwrap();
     old.silence(&before).await.unwrap();
     let names: Vec<_> = old.peers(T).await.unwrap().into_iter().map(|row| row.name).collect();
     assert_eq!(names, ["newer"]);
@@ -130,7 +130,7 @@ async fn audit_records_are_found_sorted_and_go_two_at_a_time() {
     for actor in ["b", "\u{c4}rger", "a_%", "B"] {
         add(actor, T).await;
     }
-    let sort = Some(("actor", Order::Ascending));
+    let sort = Some(("actor", Order::Asc));
     assert_eq!(actors(Selection { sort, ..all() }).await, ["B", "a_%", "b", "\u{c4}rger"]);
     for (text, found) in [("B", 2), ("\u{c4}RG", 1), ("_%", 1), ("\0", 0), ("\\", 0)] {
         assert_eq!(actors(Selection { search: Some(text.into()), ..all() }).await.len(), found, "{text:?}");

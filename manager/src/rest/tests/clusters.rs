@@ -127,7 +127,7 @@ async fn for_a_tenant_other_clusters_are_not_there() {
         let scheduler = register(&api, Kind::Scheduler, cluster).await;
         let (name, role) = (scheduler.name.clone(), d7y_manager_db::PeerRole::Node);
         let peer = d7y_manager_db::SeenPeer { name, role, address: String::new() };
-        api.manager.db.replace_peers(&scheduler, vec![peer], Timestamp::now()).await.unwrap();
+        api.manager.db.replace_peers(&scheduler, None, &[peer], Timestamp::now()).await.unwrap();
     }
     for (list, field, only) in [
         ("clusters", "name", "east"),

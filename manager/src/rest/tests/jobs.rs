@@ -26,7 +26,7 @@ pub(super) async fn site(nodes: u16) -> (Api, String) {
             role: PeerRole::Node,
             address: format!("10.{cluster_id}.{}.{}:4000", n / 256, n % 256),
         };
-        db.replace_peers(&scheduler, (0..nodes).map(node).collect(), now).await.unwrap();
+        db.replace_peers(&scheduler, None, &Vec::from_iter((0..nodes).map(node)), now).await.unwrap();
     }
     let root = api.token(1, &[]).await;
     (api, root)

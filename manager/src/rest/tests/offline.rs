@@ -12,7 +12,8 @@ impl Api {
         let new = NewMember { kind: Kind::Scheduler, cluster_id: 1, name, address, version };
         let scheduler = self.manager.db.register(new, now, Timestamp::now().plus(HOUR)).await.unwrap();
         let node = |name: char| SeenPeer { name: name.into(), role: PeerRole::Node, address: "n:1".into() };
-        self.manager.db.replace_peers(&scheduler, nodes.chars().map(node).collect(), now).await.unwrap();
+        let seen: Vec<_> = nodes.chars().map(node).collect();
+        self.manager.db.replace_peers(&scheduler, None, &seen, now).await.unwrap();
         scheduler
     }
 

@@ -7,7 +7,6 @@ use tokio::task::JoinSet;
 
 use super::jobs::site;
 use super::*;
-use crate::PendingPodsConfig;
 use crate::preheat::pending_pods::{PendingPods, Skipped};
 use crate::preheat::{Keyring, Terms};
 
@@ -30,7 +29,7 @@ impl Api {
     }
 
     fn pods(&self) -> PendingPods {
-        PendingPods::new(self.manager.clone(), PendingPodsConfig::default())
+        PendingPods::new(self.manager.clone())
     }
 
     /// Ends the pending jobs, and returns their terms.
@@ -148,11 +147,11 @@ async fn a_namespace_or_a_registry_leaves_places_and_skipped_pods_are_tried_agai
 
 #[tokio::test]
 async fn stored_logins_are_used_only_if_that_is_configured() {
-    let api = Api::with_seed().await;
+    let mut api = Api::with_seed().await;
     for (stored_logins, keyring) in [(false, Keyring::Own), (true, Keyring::All)] {
-        let config = PendingPodsConfig { stored_logins, ..PendingPodsConfig::default() };
+        api.manager_mut().config.pending_pods.stored_logins = stored_logins;
         let event = pod("team", &format!("r.test/app:{stored_logins}"));
-        PendingPods::new(api.manager.clone(), config).consider(&event).await.unwrap();
+        api.pods().consider(&event).await.unwrap();
         assert_eq!(api.end_pending().await[0].keyring, keyring);
     }
 }
