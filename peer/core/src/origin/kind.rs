@@ -5,7 +5,7 @@ use d7y_types::{FailureCode, Role};
 use crate::policy::{LAYER_REPLIES, REPLIES};
 
 /// What is opened, and for which client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Kind {
     /// A tar layer that is read whole. containerd pulls it when d7y fails.
     Layer,
@@ -16,9 +16,8 @@ pub enum Kind {
     /// A blob that a client of the mirror has requested. That client uses the registry when d7y fails.
     MirroredBlob,
     /// The blob of a layer that this node reads in the place of a seed. The layer's lease covers it.
-    InheritedBlob {
-        is_trial: bool,
-    },
+    InheritedBlob { is_trial: bool },
+    #[default]
     File,
 }
 

@@ -26,7 +26,8 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, OpenFailure, Role, TaskId};
 
 use self::agenda::Agenda;
-use self::tables::Searching;
+use self::opening::Opening;
+use self::tables::{Search, Searching};
 use crate::origin::back_to_source::BackToSource;
 use crate::peer::action::Action;
 use crate::peer::directory::{Directory, Inquiry};
@@ -47,7 +48,7 @@ pub struct Core {
     actions: Vec<Action>,
     directory: Directory,
     /// Tasks whose tables are not here yet.
-    searches: BTreeMap<TaskId, tables::Search>,
+    searches: BTreeMap<TaskId, Search>,
     /// Tasks whose holders somebody asks for.
     inquiries: BTreeMap<TaskId, Inquiry>,
     /// Tasks whose tables are here, until they are whole.
@@ -61,6 +62,7 @@ pub struct Core {
     /// Parents or links have changed since the last tick.
     is_to_rewire: bool,
     cases: BackToSource,
+    /// Only of tasks in `tasks`.
     runs: BTreeMap<TaskId, origin::Run>,
     /// Tasks that were hashed because somebody doubted them, and when.
     rechecked: HashMap<TaskId, Moment>,
@@ -182,15 +184,16 @@ impl Core {
             TaskEvent::Assigned(plan) => self.assigned(id, plan),
             TaskEvent::Open { kind, has_room } => {
                 self.let_go(id);
-                self.search(|searching| searching.open(id, kind, has_room));
+                let opening = Opening::new(self.policy, self.role, now);
+                self.searches.insert(id, Search::new(opening, kind, has_room));
+                self.search(id, |searching| searching.begin());
             }
-            TaskEvent::Opening(headway) => {
-                let ends = matches!(headway, Headway::Ended) && self.searches.contains_key(&id);
-                self.search(|searching| searching.headway(id, headway));
-                if ends {
+            TaskEvent::Opening(Headway::Ended) => {
+                if self.searches.remove(&id).is_some() {
                     self.forget_unless_needed(id);
                 }
             }
+            TaskEvent::Opening(headway) => self.search(id, |searching| searching.headway(headway)),
             TaskEvent::Inquire => {
                 let inquiry = self.agenda().ask_scheduler(id);
                 self.inquiries.entry(id).or_insert(inquiry);
@@ -266,10 +269,10 @@ impl Core {
             self.name_parents(id);
         }
         if is_new {
-            self.search(|searching| {
-                searching.end_pause(id);
-                searching.follow_handover(id);
-                searching.leave_dropped(id, &dropped);
+            self.search(id, |searching| {
+                searching.end_pause();
+                searching.follow_handover();
+                searching.leave_dropped(&dropped);
             });
         }
         self.reconsider(id);
@@ -278,7 +281,7 @@ impl Core {
 
     /// Goes on with all that waits for a task's plan, or for a moment.
     fn go_on(&mut self, id: TaskId) {
-        self.search(|searching| searching.go_on_searching(id));
+        self.search(id, |searching| searching.go_on());
         self.go_on_running(id);
         if let Some(inquiry) = self.inquiries.get(&id).copied()
             && let Some(plan) = self.agenda().plan(id, inquiry)
@@ -294,14 +297,17 @@ impl Core {
         Agenda { now: self.now, actions, directory, timers }
     }
 
-    /// Applies a change to the openings.
-    fn search(&mut self, change: impl FnOnce(&mut Searching<'_>)) {
-        let Self { actions, directory, timers, searches, .. } = self;
+    /// Applies a change to the task's opening, if it has one.
+    fn search(&mut self, id: TaskId, change: impl FnOnce(&mut Searching<'_>)) {
+        let Self { role, actions, directory, timers, searches, .. } = self;
+        let Some(mut search) = searches.remove(&id) else { return };
         let agenda = Agenda { now: self.now, actions, directory, timers };
         let mut searching =
-            Searching { role: self.role, policy: self.policy, searches, agenda, is_cut_off: false };
+            Searching { id, role: *role, search: &mut search, others: searches, agenda, is_cut_off: false };
         change(&mut searching);
-        if searching.is_cut_off {
+        let is_cut_off = searching.is_cut_off;
+        searches.insert(id, search);
+        if is_cut_off {
             self.drop_missed_seeds();
         }
     }

@@ -80,17 +80,12 @@ pub struct Opening {
     spare: Option<Parent>,
     /// The last peer that has handed the lease over: it may have a way to the origin that its heir lacks.
     former: Lease,
-    unkept: Option<Unkept>,
+    /// This peer's first failure to keep what it is sent.
+    unkept_since: Option<Moment>,
+    /// It has happened again after all of the patience.
+    unkept: Option<OpenFailure>,
     /// That came from anybody.
     pieces: u64,
-}
-
-/// This peer's failure to keep what it is sent.
-#[derive(Debug)]
-enum Unkept {
-    Since(Moment),
-    /// It has happened again after all of the patience.
-    ForGood(OpenFailure),
 }
 
 /// A parent's behaviour during this opening.
@@ -135,14 +130,14 @@ impl Opening {
             self.former = plan.former.clone();
         }
         // The origin's bytes would go to the same disk.
-        if let Some(Unkept::ForGood(failure)) = &self.unkept {
+        if let Some(failure) = &self.unkept {
             return Step::GiveUp(failure.clone());
         }
         if self.round.is_none() {
             if self.is_to_read(plan, now) {
                 return Step::Read { replies: REPLIES, is_shared: false };
             }
-            let honest = plan.ask.iter().filter(|parent| !self.is_unfit(parent));
+            let honest = plan.ask.iter().filter(|parent| self.known(parent).is_none_or(|it| !it.is_unfit));
             let verdict =
                 OpenFailure::new(FailureCode::Unavailable, "no peer has the requested layer or file");
             self.round = Some(Round { left: honest.cloned().collect(), verdict });
@@ -175,7 +170,7 @@ impl Opening {
 
     /// True for a parent that has been at work for so long without a piece that it is to be left.
     pub fn gets_nowhere(&self, parent: &Parent, now: Moment) -> bool {
-        self.parents.get(&parent.address).is_some_and(|record| {
+        self.known(parent).is_some_and(|record| {
             let counts = if record.is_relay { RELAY_COUNTS } else { WORKING_COUNTS };
             now.since(record.advanced) > counts
         })
@@ -183,8 +178,7 @@ impl Opening {
 
     /// True when a parent's refusal tells those who wait something new: it reads origins for others, or has shown that it reads this one.
     pub fn speaks_for_cluster(&self, parent: &Parent) -> bool {
-        let has_worked =
-            self.parents.get(&parent.address).is_some_and(|record| record.works || record.gave_up);
+        let has_worked = self.known(parent).is_some_and(|record| record.works || record.gave_up);
         (parent.seed || has_worked) && self.spare.as_ref() != Some(parent)
     }
 
@@ -199,10 +193,8 @@ impl Opening {
             }
             Refusal::Broken(failure) => failure,
             Refusal::Unkept(failure) => {
-                if let Unkept::Since(since) = self.unkept.get_or_insert(Unkept::Since(now))
-                    && now.since(*since) >= self.policy.patience
-                {
-                    self.unkept = Some(Unkept::ForGood(failure));
+                if now.since(*self.unkept_since.get_or_insert(now)) >= self.policy.patience {
+                    self.unkept.get_or_insert(failure);
                 }
                 return;
             }
@@ -311,9 +303,8 @@ impl Opening {
 
     /// True when this node has no scheduler's plan, and has waited out its patience for seeds that are all unreachable.
     pub(crate) fn is_cut_off(&self, plan: &Plan, now: Moment) -> bool {
-        let is_unreachable = |parent: &Parent| {
-            self.parents.get(&parent.address).is_some_and(|record| record.unreachable_since.is_some())
-        };
+        let is_unreachable =
+            |parent: &Parent| self.known(parent).is_some_and(|record| record.unreachable_since.is_some());
         self.role == Role::Node
             && !plan.leased
             && now.since(self.last_sign) >= self.policy.patience
@@ -323,7 +314,7 @@ impl Opening {
     /// True when there are such parents, and all have been unreachable for so long that they will not be back soon.
     fn are_gone(&self, parents: &[Parent], now: Moment) -> bool {
         let is_gone = |parent: &Parent| {
-            let since = self.parents.get(&parent.address).and_then(|record| record.unreachable_since);
+            let since = self.known(parent).and_then(|record| record.unreachable_since);
             since.is_some_and(|since| now.since(since) >= self.policy.gone_after())
         };
         !parents.is_empty() && parents.iter().all(is_gone)
@@ -332,7 +323,7 @@ impl Opening {
     /// The charge against a parent that says once more that it cannot give the task. A seed refuses on behalf of origins, but never for lack
     /// of the task.
     pub fn charge(&self, parent: &Parent, code: FailureCode, now: Moment) -> Option<Charge> {
-        let record = self.parents.get(&parent.address);
+        let record = self.known(parent);
         let is_long_ago = |since: Moment| now.since(since) >= DENIES_FOR;
         let denies = !parent.seed && record.and_then(|record| record.denied_at).is_some_and(is_long_ago);
         let lacks = match record.and_then(|record| record.lacks_since) {
@@ -345,15 +336,15 @@ impl Opening {
 
     /// The word to the scheduler about a parent that is not asked again.
     pub(crate) fn complaint(&self, task: TaskId, parent: &Parent) -> Option<Action> {
-        let record = self.parents.get(&parent.address).filter(|record| record.is_unfit)?;
+        let record = self.known(parent).filter(|record| record.is_unfit)?;
         Some(match record.lied {
             true => Action::Accuse(task, parent.clone(), Charge::Lies),
             false => Action::Complain(task, parent.clone()),
         })
     }
 
-    fn is_unfit(&self, parent: &Parent) -> bool {
-        self.parents.get(&parent.address).is_some_and(|record| record.is_unfit)
+    fn known(&self, parent: &Parent) -> Option<&Record> {
+        self.parents.get(&parent.address)
     }
 
     fn record(&mut self, parent: &Parent) -> &mut Record {

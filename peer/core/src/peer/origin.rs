@@ -218,7 +218,7 @@ impl Core {
         note_stock(&mut self.tasks, id, stock);
         self.seek(id);
         // The asker says what it wants of spans.
-        if layout_of(&self.tasks, id) != Layout::Stream {
+        if self.tasks[&id].layout != Layout::Stream {
             return self.read_again(id);
         }
         let stands = Standstill::new(stock.count.into(), self.now);
@@ -233,7 +233,7 @@ impl Core {
         match outcome {
             // A published pack may have been deleted; the layer itself is still there.
             Err(OpenFailure { code: FailureCode::NotFound | FailureCode::BadReply, .. })
-                if layout_of(&self.tasks, id) == Layout::Published =>
+                if self.tasks[&id].layout == Layout::Published =>
             {
                 self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
             }
@@ -242,11 +242,8 @@ impl Core {
     }
 
     pub(super) fn slot_taken(&mut self, id: TaskId, has_waited: bool, stock: Stock) {
-        let (Some(Run { stage: Stage::AwaitingSlot, reason, .. }), Some(task)) =
-            (self.runs.get(&id), self.tasks.get(&id))
-        else {
-            return;
-        };
+        let Some(Run { stage: Stage::AwaitingSlot, reason, .. }) = self.runs.get(&id) else { return };
+        let task = &self.tasks[&id];
         let (is_asked, len) = (*reason == Reason::Asked, task.len);
         let do_parents_send = self.now.since(task.last_piece) < STALLED_AFTER;
         // Meanwhile somebody may have come back who has it all.
@@ -349,11 +346,7 @@ impl Core {
 
     /// Another peer wants what this one lacks: the origin is read once nothing more comes of it in another way.
     fn fill(&mut self, id: TaskId) {
-        let (Some(Run { stage: Stage::Filling { .. }, .. }), Some(task)) =
-            (self.runs.get(&id), self.tasks.get(&id))
-        else {
-            return;
-        };
+        let Some(task) = self.tasks.get(&id) else { return };
         let (now, stock) = (self.now, task.stock);
         let holders = match stock.has_unchecked {
             true => Holders::Here,
@@ -380,7 +373,7 @@ impl Core {
         if self.is_to_pass_lease(id) {
             return self.pass_lease(id);
         }
-        if layout_of(&self.tasks, id) == Layout::Stream {
+        if self.tasks[&id].layout == Layout::Stream {
             return self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
         }
         self.read_alone(id);
@@ -460,10 +453,6 @@ impl Core {
 
 fn note_stock(tasks: &mut BTreeMap<TaskId, Task>, id: TaskId, stock: Stock) {
     tasks.entry(id).and_modify(|task| task.stock = stock);
-}
-
-fn layout_of(tasks: &BTreeMap<TaskId, Task>, id: TaskId) -> Layout {
-    tasks.get(&id).map_or(Layout::Stream, |task| task.layout)
 }
 
 fn enter(runs: &mut BTreeMap<TaskId, Run>, id: TaskId, stage: Stage) {

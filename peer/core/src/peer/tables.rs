@@ -11,11 +11,11 @@ use crate::origin::kind::{Kind, ReadTerms};
 use crate::peer::action::{Action, Charge, Order};
 use crate::peer::directory::Inquiry;
 use crate::peer::event::Headway;
-use crate::peer::opening::{Opening, Refusal, Sign, Step};
+use crate::peer::opening::{Opening, Refusal, Step};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{OFFER_AFTER, OFFER_TAKES, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST, STOCK_EVERY};
+use crate::policy::{OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST, STOCK_EVERY};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Search {
     opening: Opening,
     kind: Kind,
@@ -42,7 +42,7 @@ pub(super) struct Search {
     read_after: Moment,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Stage {
     Inquiring(Inquiry),
     Asking(Asking),
@@ -51,6 +51,7 @@ enum Stage {
     Paused(Moment),
     /// Between two reads of a sick origin.
     RidingOut(Moment),
+    #[default]
     GivenUp,
 }
 
@@ -75,61 +76,48 @@ struct Asking {
     look_at: Option<Moment>,
 }
 
-/// The openings of a peer, while one event is applied to them.
+/// One opening, while an event is applied to it.
 pub(super) struct Searching<'a> {
+    pub id: TaskId,
     pub role: Role,
-    pub policy: Policy,
-    pub searches: &'a mut BTreeMap<TaskId, Search>,
+    pub search: &'a mut Search,
+    pub others: &'a BTreeMap<TaskId, Search>,
     pub agenda: Agenda<'a>,
-    /// An opening has reached no seed.
+    /// The opening has reached no seed.
     pub is_cut_off: bool,
 }
 
 impl Searching<'_> {
-    pub(super) fn open(&mut self, id: TaskId, kind: Kind, has_room: bool) {
+    pub(super) fn begin(&mut self) {
         // The task may have been evicted, and a plan from before could send this peer to one that waits for it.
-        if self.agenda.directory.forget(id) {
-            self.agenda.actions.push(Action::Forget(id));
+        if self.agenda.directory.forget(self.id) {
+            self.agenda.actions.push(Action::Forget(self.id));
         }
-        let search = Search {
-            opening: Opening::new(self.policy, self.role, self.agenda.now),
-            kind,
-            stage: Stage::Inquiring(self.agenda.ask_scheduler(id)),
-            had_bad_reply: false,
-            left_to_client: None,
-            is_cramped: !has_room,
-            has_failed_trial: false,
-            has_left_laggard: false,
-            resumable: None,
-            leased_at: None,
-            failed_reads: 0,
-            followers: None,
-            has_offered: false,
-            read_after: self.agenda.now,
-        };
-        self.searches.insert(id, search);
-        self.go_on_searching(id);
+        self.inquire_anew();
     }
 
-    pub(super) fn headway(&mut self, id: TaskId, headway: Headway) {
-        let (now, Some(search)) = (self.agenda.now, self.searches.get_mut(&id)) else { return };
-        search.note(&headway, self.role);
-        let Search { opening, stage, .. } = search;
+    pub(super) fn headway(&mut self, headway: Headway) {
+        let (id, now) = (self.id, self.agenda.now);
+        self.search.note(&headway, self.role);
+        let Search { opening, stage, .. } = &mut *self.search;
         match (headway, stage) {
-            (Headway::Ended, _) => drop(self.searches.remove(&id)),
             (Headway::Reached, Stage::Asking(asking)) => {
                 opening.reached(&asking.parent, now);
-                self.look_at_parent(id);
+                self.look_at_parent();
             }
             (Headway::Sign(sign), Stage::Asking(asking)) => {
-                let orders = asking.sign(opening, sign, now);
-                self.agenda.actions.extend(orders.map(|order| Action::Opening(id, order)));
-                self.leave_laggard(id);
+                if opening.sign(&asking.parent, sign, now)
+                    && !std::mem::replace(&mut asking.is_supplied, true)
+                {
+                    self.order(Order::Supplied);
+                }
+                self.leave_if_stuck();
+                self.leave_laggard();
             }
             (Headway::Declined(words), Stage::Asking(Asking { parent, .. }))
                 if opening.speaks_for_cluster(parent) =>
             {
-                self.agenda.actions.push(Action::Opening(id, Order::Declined(words)));
+                self.order(Order::Declined(words));
             }
             (Headway::Refused(refusal), Stage::Asking(Asking { parent, .. })) => {
                 self.agenda.actions.extend(match &refusal {
@@ -143,132 +131,116 @@ impl Searching<'_> {
                     Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
                 });
                 opening.refused(parent, refusal, now);
-                self.inquire_anew(id);
+                self.inquire_anew();
             }
-            (Headway::Intake(intake), Stage::Reading(_)) => self.note_intake(id, intake),
-            (Headway::BadReply, Stage::Reading(Reading::Leased { .. })) => self.offer(id, Offer::Fruitless),
-            (Headway::ReadFailed(failure), Stage::Reading(_)) => self.read_failed(id, failure),
+            (Headway::Intake(intake), Stage::Reading(_)) => self.note_intake(intake),
+            (Headway::BadReply, Stage::Reading(Reading::Leased { .. })) => self.offer(Offer::Fruitless),
+            (Headway::ReadFailed(failure), Stage::Reading(_)) => self.read_failed(failure),
             _ => {}
         }
     }
 
-    pub(super) fn go_on_searching(&mut self, id: TaskId) {
-        match self.searches.get(&id).map(|search| &search.stage) {
-            Some(Stage::Paused(until)) if self.agenda.now >= *until => self.inquire_anew(id),
-            Some(Stage::RidingOut(until)) if self.agenda.now >= *until => self.retry(id),
-            Some(Stage::Asking(Asking { look_at: Some(at), .. })) if self.agenda.now >= *at => {
-                self.look_at_parent(id)
-            }
-            Some(Stage::Inquiring(inquiry)) => {
-                if let Some(plan) = self.agenda.plan(id, *inquiry)
-                    && let Some(search) = self.searches.get_mut(&id)
-                {
-                    let step = search.opening.next(&plan, self.agenda.now);
-                    let is_cut_off = search.opening.is_cut_off(&plan, self.agenda.now);
-                    // The scheduler believes only complaints of those whom it has named, which it may not have by the first one.
-                    let again = plan.ask.iter().filter(|_| matches!(step, Step::Pause(_)));
-                    self.agenda
-                        .actions
-                        .extend(again.filter_map(|parent| search.opening.complaint(id, parent)));
-                    if is_cut_off {
-                        self.agenda.directory.note_seeds_unreachable();
-                        self.is_cut_off = true;
-                    }
-                    self.take_step(id, step, &plan);
+    pub(super) fn go_on(&mut self) {
+        let (id, now) = (self.id, self.agenda.now);
+        match self.search.stage {
+            Stage::Paused(until) if now >= until => self.inquire_anew(),
+            Stage::RidingOut(until) if now >= until => self.retry(),
+            Stage::Asking(Asking { look_at: Some(at), .. }) if now >= at => self.look_at_parent(),
+            Stage::Inquiring(inquiry) => {
+                let Some(plan) = self.agenda.plan(id, inquiry) else { return };
+                let opening = &mut self.search.opening;
+                let step = opening.next(&plan, now);
+                // The scheduler believes only complaints of those whom it has named, which it may not have by the first one.
+                let again = plan.ask.iter().filter(|_| matches!(step, Step::Pause(_)));
+                self.agenda.actions.extend(again.filter_map(|parent| opening.complaint(id, parent)));
+                if opening.is_cut_off(&plan, now) {
+                    self.agenda.directory.note_seeds_unreachable();
+                    self.is_cut_off = true;
                 }
+                self.take_step(step, &plan);
             }
             _ => {}
         }
     }
 
     /// The scheduler has named others: they are asked at once.
-    pub(super) fn end_pause(&mut self, id: TaskId) {
-        if let Some(Search { stage: Stage::Paused(until), .. }) = self.searches.get_mut(&id) {
+    pub(super) fn end_pause(&mut self) {
+        if let Stage::Paused(until) = &mut self.search.stage {
             *until = self.agenda.now;
         }
     }
 
     /// A parent that the scheduler names no more, and that has not greeted, is not waited for.
-    pub(super) fn leave_dropped(&mut self, id: TaskId, dropped: &[Parent]) {
-        if let Some(Search { opening, stage: Stage::Asking(asking), .. }) = self.searches.get_mut(&id)
+    pub(super) fn leave_dropped(&mut self, dropped: &[Parent]) {
+        if let Stage::Asking(asking) = &mut self.search.stage
             && asking.look_at.is_none()
             && dropped.contains(&asking.parent)
             && !std::mem::replace(&mut asking.is_left, true)
         {
-            opening.drop_round();
-            self.agenda.actions.push(Action::Opening(id, Order::Leave));
+            self.search.opening.drop_round();
+            self.order(Order::Leave);
         }
     }
 
     /// Leaves a seed that is still fetching a task whose table others have. It may be slow, and would show signs of life throughout.
     /// This is done once, because those others may be unreachable from here.
-    fn leave_laggard(&mut self, id: TaskId) {
-        let (Some(plan), Some(search)) = (self.agenda.directory.assigned(id), self.searches.get_mut(&id))
-        else {
-            return;
-        };
-        if let Stage::Asking(asking) = &mut search.stage
+    fn leave_laggard(&mut self) {
+        if let Stage::Asking(asking) = &mut self.search.stage
+            && let Some(plan) = self.agenda.directory.assigned(self.id)
             && plan.has_table
             && asking.parent.seed
             && !asking.is_left
             && !plan.ask.contains(&asking.parent)
-            && !std::mem::replace(&mut search.has_left_laggard, true)
+            && !std::mem::replace(&mut self.search.has_left_laggard, true)
         {
             asking.is_left = true;
-            search.opening.handed_over(self.agenda.now);
-            self.agenda.actions.push(Action::Opening(id, Order::Leave));
+            self.search.opening.handed_over(self.agenda.now);
+            self.order(Order::Leave);
         }
     }
 
     /// Leaves the former holder of a lease that was handed over, or stops reading where that is this peer.
-    pub(super) fn follow_handover(&mut self, id: TaskId) {
-        let (Some(plan), Some(search)) = (self.agenda.directory.assigned(id), self.searches.get_mut(&id))
-        else {
-            return;
-        };
-        match (&plan.former, &mut search.stage) {
+    pub(super) fn follow_handover(&mut self) {
+        let Some(plan) = self.agenda.directory.assigned(self.id) else { return };
+        match (&plan.former, &mut self.search.stage) {
             (Lease::Other(former), Stage::Asking(asking)) if asking.parent == *former && !asking.is_left => {
                 asking.is_left = true;
-                search.opening.handed_over(self.agenda.now);
-                self.agenda.actions.push(Action::Opening(id, Order::Leave));
+                self.search.opening.handed_over(self.agenda.now);
+                self.order(Order::Leave);
             }
             (Lease::Myself, Stage::Reading(Reading::Leased { .. }) | Stage::RidingOut(_)) => {
-                search.opening.handed_over(self.agenda.now);
-                self.agenda.actions.push(Action::Opening(id, Order::HandOver));
-                self.inquire_anew(id);
+                self.search.opening.handed_over(self.agenda.now);
+                self.order(Order::HandOver);
+                self.inquire_anew();
             }
             _ => {}
         }
     }
 
-    fn note_intake(&mut self, id: TaskId, intake: Intake) {
+    fn note_intake(&mut self, intake: Intake) {
         // A new read knows only after a while what it resumes.
-        if let Some(search) = self.searches.get_mut(&id).filter(|_| intake.is_resumable && intake.bytes > 0) {
-            search.resumable = Some(intake);
+        if intake.is_resumable && intake.bytes > 0 {
+            self.search.resumable = Some(intake);
         }
-        let others = self.searches.iter().filter(|(other, _)| **other != id);
-        let rates = others.filter_map(|(_, search)| match &search.stage {
+        let rates = self.others.values().filter_map(|search| match &search.stage {
             Stage::Reading(Reading::Leased { pace: Some(pace), .. }) => Some(pace.bytes_per_second()),
             _ => None,
         });
         let (beside, now) = (rates.fold(0, u64::saturating_add), self.agenda.now);
-        if let Some(Search { stage: Stage::Reading(Reading::Leased { pace, is_trial }), .. }) =
-            self.searches.get_mut(&id)
-        {
+        if let Stage::Reading(Reading::Leased { pace, is_trial }) = &mut self.search.stage {
             let offer = pace.get_or_insert_with(|| LeasedRead::new(now, *is_trial)).note(intake, beside, now);
-            offer.into_iter().for_each(|offer| self.offer(id, offer));
+            offer.into_iter().for_each(|offer| self.offer(offer));
         }
     }
 
-    fn offer(&mut self, id: TaskId, offer: Offer) {
-        let kept = self.searches.get(&id).and_then(|search| search.resumable);
-        if !kept.is_some_and(|kept| kept.outweighs(offer)) {
-            self.agenda.actions.push(Action::Offer(id, offer));
+    fn offer(&mut self, offer: Offer) {
+        if !self.search.resumable.is_some_and(|kept| kept.outweighs(offer)) {
+            self.agenda.actions.push(Action::Offer(self.id, offer));
         }
     }
 
-    fn read_failed(&mut self, id: TaskId, failure: OpenFailure) {
-        let Some(search) = self.searches.get_mut(&id) else { return };
+    fn read_failed(&mut self, failure: OpenFailure) {
+        let search = &mut *self.search;
         let is_leased = matches!(search.stage, Stage::Reading(Reading::Leased { .. }));
         let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
         let is_lasting = search.leased_at.is_some_and(|began| self.agenda.now.since(began) >= OFFER_AFTER);
@@ -281,61 +253,58 @@ impl Searching<'_> {
         };
         let pause = match pause {
             Ok(pause) => pause,
-            Err(failure) => return self.order(id, Order::GiveUp(failure), Stage::GivenUp),
+            Err(failure) => return self.enter(Stage::GivenUp, Order::GiveUp(failure)),
         };
         if is_leased {
-            self.offer(id, offer);
+            self.offer(offer);
         }
-        self.ride_out(id, pause);
+        self.ride_out(pause);
     }
 
     /// A seed's next step when the pause after a failed read has ended. It postpones the read while no peer waits for the layer.
     ///
     /// Plain pulls send one request per node, and a shared read sends one in all. The seed may spend the difference on failed reads.
     /// After that a node tries, so a registry that refuses only the seed gets no more requests than plain pulls would send.
-    fn retry(&mut self, id: TaskId) {
-        let is_leased = self.agenda.directory.assigned(id).is_some_and(|plan| plan.leased && plan.ingest);
-        let Some(search) = self.searches.get_mut(&id) else { return };
+    fn retry(&mut self) {
+        let is_leased =
+            self.agenda.directory.assigned(self.id).is_some_and(|plan| plan.leased && plan.ingest);
+        let search = &mut *self.search;
         match search.followers {
-            Some(0) => self.ride_out(id, STOCK_EVERY),
+            Some(0) => self.ride_out(STOCK_EVERY),
             Some(followers) if is_leased && !search.has_offered && search.failed_reads + 1 >= followers => {
                 search.has_offered = true;
                 let pause = search.opening.next_read_pause();
-                self.offer(id, Offer::Failing);
-                self.ride_out(id, pause);
+                self.offer(Offer::Failing);
+                self.ride_out(pause);
             }
-            _ => self.inquire_anew(id),
+            _ => self.inquire_anew(),
         }
     }
 
-    fn ride_out(&mut self, id: TaskId, pause: Duration) {
-        let until = self.agenda.after(id, pause);
-        self.searches.entry(id).and_modify(|search| search.read_after = until);
-        let is_layer = self.searches.get(&id).is_some_and(|search| search.kind == Kind::Layer);
-        let counts_followers = is_layer && self.role == Role::Seed;
-        self.order(id, Order::RideOut { counts_followers }, Stage::RidingOut(until));
+    fn ride_out(&mut self, pause: Duration) {
+        self.search.read_after = self.agenda.after(self.id, pause);
+        let counts_followers = self.search.kind == Kind::Layer && self.role == Role::Seed;
+        self.enter(Stage::RidingOut(self.search.read_after), Order::RideOut { counts_followers });
     }
 
-    fn begin_reading(&mut self, id: TaskId, replies: u32, is_shared: bool, plan: &Plan) {
+    fn begin_reading(&mut self, replies: u32, is_shared: bool, plan: &Plan) {
         if !(plan.leased && plan.ingest) {
-            return self.order_read(id, replies, is_shared, Reading::Unleased);
+            return self.order_read(replies, is_shared, Reading::Unleased);
         }
-        let (now, Some(search)) = (self.agenda.now, self.searches.get_mut(&id)) else { return };
-        if now < search.read_after {
-            let pause = search.read_after.since(now);
-            return self.ride_out(id, pause);
+        if self.agenda.now < self.search.read_after {
+            return self.ride_out(self.search.read_after.since(self.agenda.now));
         }
-        if std::mem::take(&mut search.is_cramped) {
-            self.agenda.actions.push(Action::Offer(id, Offer::Fruitless));
-            return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
+        if std::mem::take(&mut self.search.is_cramped) {
+            self.agenda.actions.push(Action::Offer(self.id, Offer::Fruitless));
+            return self.take_step(Step::Pause(OFFER_TAKES), plan);
         }
         let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
-        search.leased_at.get_or_insert(now);
-        self.order_read(id, replies, is_shared, Reading::Leased { pace: None, is_trial });
+        self.search.leased_at.get_or_insert(self.agenda.now);
+        self.order_read(replies, is_shared, Reading::Leased { pace: None, is_trial });
     }
 
-    fn order_read(&mut self, id: TaskId, replies: u32, is_shared: bool, reading: Reading) {
-        let Some(search) = self.searches.get_mut(&id) else { return };
+    fn order_read(&mut self, replies: u32, is_shared: bool, reading: Reading) {
+        let search = &mut *self.search;
         let (is_inherited, is_trial) = match reading {
             Reading::Leased { is_trial, .. } if !is_shared => (self.role == Role::Node, is_trial),
             _ => (false, false),
@@ -343,7 +312,7 @@ impl Searching<'_> {
         search.stage = Stage::Reading(reading);
         // A short read only checks a parent's verdict.
         if let Some(verdict) = search.left_to_client.take_if(|_| replies < REPLIES) {
-            return self.read_failed(id, verdict);
+            return self.read_failed(verdict);
         }
         let most = search.kind.read(self.role);
         let read = ReadTerms {
@@ -353,47 +322,58 @@ impl Searching<'_> {
             is_inherited,
             is_repeated: most.is_repeated || (is_trial && search.kind.is_layer()),
         };
-        self.agenda.actions.push(Action::Opening(id, Order::Read(read)));
+        self.order(Order::Read(read));
     }
 
-    fn look_at_parent(&mut self, id: TaskId) {
-        let (now, next) = (self.agenda.now, self.agenda.after(id, RELAY_COUNTS));
-        let Some(Search { opening, stage: Stage::Asking(asking), .. }) = self.searches.get_mut(&id) else {
-            return;
-        };
-        asking.look_at = Some(next);
-        self.agenda.actions.extend(asking.leave(opening, now).map(|order| Action::Opening(id, order)));
+    fn look_at_parent(&mut self) {
+        let Stage::Asking(asking) = &mut self.search.stage else { return };
+        asking.look_at = Some(self.agenda.after(self.id, RELAY_COUNTS));
+        self.leave_if_stuck();
     }
 
-    fn inquire_anew(&mut self, id: TaskId) {
-        let inquiry = self.agenda.ask_scheduler(id);
-        self.searches.entry(id).and_modify(|search| search.stage = Stage::Inquiring(inquiry));
-        self.go_on_searching(id);
+    fn leave_if_stuck(&mut self) {
+        if let Stage::Asking(asking) = &mut self.search.stage
+            && self.search.opening.gets_nowhere(&asking.parent, self.agenda.now)
+            && !std::mem::replace(&mut asking.is_left, true)
+        {
+            self.order(Order::Leave);
+        }
     }
 
-    fn take_step(&mut self, id: TaskId, step: Step, plan: &Plan) {
+    fn inquire_anew(&mut self) {
+        self.search.stage = Stage::Inquiring(self.agenda.ask_scheduler(self.id));
+        self.go_on();
+    }
+
+    fn take_step(&mut self, step: Step, plan: &Plan) {
         match step {
             Step::Ask(parent) => {
                 let asking =
                     Asking { parent: parent.clone(), is_supplied: false, is_left: false, look_at: None };
-                self.order(id, Order::Ask(parent), Stage::Asking(asking));
+                self.enter(Stage::Asking(asking), Order::Ask(parent));
             }
-            Step::Read { replies, is_shared } => self.begin_reading(id, replies, is_shared, plan),
-            Step::GiveUp(failure) => self.order(id, Order::GiveUp(failure), Stage::GivenUp),
-            Step::Pause(pause) => {
-                let until = self.agenda.after(id, pause);
-                self.searches.entry(id).and_modify(|search| search.stage = Stage::Paused(until));
-            }
+            Step::Read { replies, is_shared } => self.begin_reading(replies, is_shared, plan),
+            Step::GiveUp(failure) => self.enter(Stage::GivenUp, Order::GiveUp(failure)),
+            Step::Pause(pause) => self.search.stage = Stage::Paused(self.agenda.after(self.id, pause)),
         }
     }
 
-    fn order(&mut self, id: TaskId, order: Order, stage: Stage) {
-        self.agenda.actions.push(Action::Opening(id, order));
-        self.searches.entry(id).and_modify(|search| search.stage = stage);
+    fn enter(&mut self, stage: Stage, order: Order) {
+        self.search.stage = stage;
+        self.order(order);
+    }
+
+    fn order(&mut self, order: Order) {
+        self.agenda.actions.push(Action::Opening(self.id, order));
     }
 }
 
 impl Search {
+    /// It does nothing until [`Searching::begin`].
+    pub(super) fn new(opening: Opening, kind: Kind, has_room: bool) -> Self {
+        Self { opening, kind, is_cramped: !has_room, ..Self::default() }
+    }
+
     /// Records what counts in every stage.
     fn note(&mut self, headway: &Headway, role: Role) {
         match headway {
@@ -410,24 +390,5 @@ impl Search {
             }
             _ => {}
         }
-    }
-}
-
-impl Asking {
-    /// The orders that follow from a sign of life, each once.
-    fn sign(
-        &mut self,
-        opening: &mut Opening,
-        sign: Sign,
-        now: Moment,
-    ) -> impl Iterator<Item = Order> + use<> {
-        let is_first =
-            opening.sign(&self.parent, sign, now) && !std::mem::replace(&mut self.is_supplied, true);
-        is_first.then_some(Order::Supplied).into_iter().chain(self.leave(opening, now))
-    }
-
-    fn leave(&mut self, opening: &Opening, now: Moment) -> Option<Order> {
-        let is_first = opening.gets_nowhere(&self.parent, now) && !std::mem::replace(&mut self.is_left, true);
-        is_first.then_some(Order::Leave)
     }
 }

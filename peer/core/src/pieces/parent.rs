@@ -36,8 +36,8 @@ pub(crate) struct Parent {
     busy_since: Option<Moment>,
     /// Since when pieces have come late and nothing has come.
     late_since: Option<Moment>,
-    /// Something was late, and nothing has come since.
-    owes: bool,
+    /// A piece was late or slow and none has come since, whatever else the parent has said.
+    pub is_overdue: bool,
     /// Since when it has not said a word although readers wait.
     silent_since: Option<Moment>,
     /// The time at which readers stopped waiting for it, if it has delivered nothing since.
@@ -86,7 +86,7 @@ impl Parent {
         let queued: u64 = self.outstanding_bytes.iter().sum();
         let seconds = (queued + bytes) as f64 / self.bytes_per_second.unwrap_or(guess);
         // What nobody waits for is asked of it only when there is no other.
-        let seconds = if lane >= Lane::Preheat && self.is_overdue() { seconds * 1e6 } else { seconds };
+        let seconds = if lane >= Lane::Preheat && self.is_overdue { seconds * 1e6 } else { seconds };
         let seconds = if self.doubted { seconds * 1e9 } else { seconds };
         match self.role {
             Role::Node => seconds,
@@ -109,22 +109,12 @@ impl Parent {
         *pieces = pieces.saturating_sub(1);
     }
 
-    /// Notes that a request takes longer here than at other parents.
-    pub fn is_slow(&mut self) {
-        self.owes = true;
-    }
-
     /// Notes that a requested piece did not come in time, and halves the estimated rate.
     pub fn is_late(&mut self, now: Moment) {
         self.late_since.get_or_insert(now);
-        self.owes = true;
+        self.is_overdue = true;
         let shown = self.bytes_per_second.unwrap_or(FIRST_GUESS_BYTES_PER_SECOND);
         self.bytes_per_second = Some((shown / 2.0).max(LEAST_BYTES_PER_SECOND));
-    }
-
-    /// True when a piece was late and none has come since, whatever else the parent has said.
-    pub fn is_overdue(&self) -> bool {
-        self.owes
     }
 
     /// True when the parent, which is late again, was first late [`HANGS_IF_LATE`] ago and has been silent since.
@@ -181,7 +171,7 @@ impl Parent {
 
     pub fn delivered(&mut self, lane: Lane, bytes: u64, since: Moment, now: Moment) {
         self.answered();
-        (self.owes, self.stalled_at) = (false, None);
+        (self.is_overdue, self.stalled_at) = (false, None);
         self.forget(lane, bytes);
         self.way = self.way.min(now.since(since));
         let Some(took) = self.busy_since.replace(now).map(|since| now.since(since)) else { return };

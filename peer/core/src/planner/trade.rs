@@ -74,7 +74,7 @@ impl Planner {
         let terms = self.terms(lane, now);
         let free = self.parents.iter().filter(|(_, parent)| parent.has_room(lane, 1, terms.window));
         // What one did not bring in time is asked of another.
-        let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue(), *id)).collect();
+        let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue, *id)).collect();
         free.sort_unstable();
         let mut turns = VecDeque::new();
         for (_, _, id) in free {
@@ -111,7 +111,7 @@ impl Planner {
         let is_slow = |flight: &InFlight| flight.lane >= Lane::Preheat && now.since(flight.since) >= limit;
         let oldest = self.asked.front().and_then(|(key, _)| self.in_flight.get(key));
         let Some(oldest) = oldest.filter(|flight| is_slow(flight)) else { return };
-        self.parents.entry(oldest.parent).and_modify(Parent::is_slow);
+        self.parents.entry(oldest.parent).and_modify(|parent| parent.is_overdue = true);
         let is_endgame = self.queues.iter().all(VecDeque::is_empty);
         // A piece that cannot be requested now would wait in the queue, and might go to the same parent again.
         let may_move = |lane| lane == Lane::Preheat || (lane == Lane::Background && self.is_quiet(now));
@@ -137,7 +137,7 @@ impl Planner {
         let may_ask = |id: &ParentId| {
             let named = state.named.as_ref().is_none_or(|named| named.contains(id));
             let other =
-                self.parents.get(id).filter(|parent| *id != flight.parent && named && !parent.is_overdue());
+                self.parents.get(id).filter(|parent| *id != flight.parent && named && !parent.is_overdue);
             other.is_some_and(|parent| {
                 let may_ask = match &state.zone {
                     Some(zone) if !zone.is_near(*id) => zone.imports_from(*id),

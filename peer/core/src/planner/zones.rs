@@ -180,5 +180,5 @@ fn import_of(state: &Pieces) -> Option<&Import> {
 }
 
 fn is_failing(parent: &Parent) -> bool {
-    parent.doubted || parent.is_overdue()
+    parent.doubted || parent.is_overdue
 }

@@ -12,7 +12,7 @@ use d7y_types::{ByteRange, Moment};
 use super::Stall;
 use crate::policy::{MEANWHILE_BYTES, ORIGIN_FAILURES, ORIGIN_FAILURES_ALONE};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Delivery {
     /// The bytes that the program still lacks.
     rest: Range<u64>,
@@ -39,14 +39,7 @@ pub enum Await {
 
 impl Delivery {
     pub fn new(range: ByteRange, patience: Duration, now: Moment) -> Self {
-        Self {
-            rest: range.offset..range.end(),
-            patience,
-            since: now,
-            has_swarm: true,
-            origin_until: 0,
-            failures: 0,
-        }
+        Self { rest: range.offset..range.end(), patience, since: now, has_swarm: true, ..Self::default() }
     }
 
     pub fn rest(&self) -> ByteRange {
