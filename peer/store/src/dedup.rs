@@ -18,7 +18,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use d7y_image::{Chunk, Codec};
-use d7y_types::Content;
 use parking_lot::RwLock;
 
 use crate::buffer::DiskLag;
@@ -46,25 +45,9 @@ impl Duplicates {
     pub fn has(&self, number: u32) -> bool {
         self.0.read().as_ref().is_some_and(|found| found.contains_key(&number))
     }
-
-    fn get(&self, number: u32) -> Option<Duplicate> {
-        self.0.read().as_ref()?.get(&number).cloned()
-    }
-
-    fn settle(&self, number: u32) {
-        if let Some(found) = self.0.write().as_mut() {
-            found.remove(&number);
-        }
-    }
 }
 
 impl Layer {
-    /// True when this layer came from the same registry and repository as `content`. The registry's port counts.
-    pub fn is_from_repository_of(&self, content: &Content) -> bool {
-        let own = self.reference();
-        (own.host(), own.repository()) == (content.host(), content.repository())
-    }
-
     /// True when [`Store::find_duplicates`] has been here.
     pub fn has_looked_for_duplicates(&self) -> bool {
         self.duplicates.0.read().is_some()
@@ -90,12 +73,7 @@ impl Store {
         if !wanted.hashes.is_empty() && !layer.is_small() {
             let others =
                 self.layers().into_iter().filter(|other| !other.is_small() && may_take(layer, other));
-            let mut seen = vec![false; layer.chunk_count() as usize];
-            for source in others {
-                wanted.look_in(&source, self.keeps_devices(), &mut seen, |number, of| {
-                    found.insert(number, Duplicate { source: Arc::downgrade(&source), of });
-                });
-            }
+            others.for_each(|source| wanted.look_in(&source, self.keeps_devices(), &mut found));
         }
         let count = found.len();
         *layer.duplicates.0.write() = Some(found);
@@ -105,14 +83,15 @@ impl Store {
     /// Takes a chunk from the other layer that was found to hold it. False when that layer has gone, or its bytes are
     /// not what they should be: then the chunk is to be fetched.
     pub fn take_duplicate(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        let Some(Duplicate { source, of }) = layer.duplicates.get(number) else { return Ok(false) };
+        let found = layer.duplicates.0.read().as_ref().and_then(|found| found.get(&number).cloned());
+        let Some(Duplicate { source, of }) = found else { return Ok(false) };
         let is_here =
             if self.keeps_devices() { layer.has_data(number) } else { layer.shareable().get(number) };
         let taken = match source.upgrade().filter(|source| !is_here && self.holds(source)) {
             Some(source) => Transfer { store: self, source: &source, of, layer, number }.run(),
             None => Ok(false),
         };
-        layer.duplicates.settle(number);
+        layer.duplicates.0.write().as_mut().and_then(|found| found.remove(&number));
         if let Ok(true) = taken {
             let bytes = u64::from(layer.chunk(number)?.frame_bytes);
             layer.reused_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -149,7 +128,7 @@ impl Wanted {
     }
 
     /// Reads the table of the other layer only where a hash begins alike and nobody before it had the chunk.
-    fn look_in(&self, source: &Layer, devices: bool, seen: &mut [bool], mut found: impl FnMut(u32, u32)) {
+    fn look_in(&self, source: &Arc<Layer>, devices: bool, found: &mut BTreeMap<u32, Duplicate>) {
         let mut held = None;
         for (of, prefix) in (0u32..).zip(&source.table.prefixes) {
             let (word, bit) = place(*prefix, self.filter.len());
@@ -160,7 +139,7 @@ impl Wanted {
             for (_, number) in self.hashes[first..].iter().take_while(|(other, _)| other == prefix) {
                 // In this order, because a chunk gets its bit before it leaves the write buffer.
                 let is_buffered = source.has_frame(of) || (devices && source.awaits_disk(of));
-                if seen[*number as usize] || !(is_buffered || source.may_give(of, devices)) {
+                if found.contains_key(number) || !(is_buffered || source.may_give(of, devices)) {
                     continue;
                 }
                 // What cannot be read is of no use to others.
@@ -169,8 +148,7 @@ impl Wanted {
                 let same = held.hash == wanted.hash && held.blocks == wanted.blocks;
                 let useful = devices || same_frame(held, wanted);
                 if same && useful {
-                    seen[*number as usize] = true;
-                    found(*number, of);
+                    found.insert(*number, Duplicate { source: Arc::downgrade(source), of });
                 }
             }
         }
@@ -179,8 +157,10 @@ impl Wanted {
 
 /// The digests of a seekable layer are what its author says: who knows that of another repository's file is not to have the file.
 fn may_take(layer: &Layer, from: &Layer) -> bool {
-    let content = layer.reference();
-    layer.digest() != from.digest() && (!content.is_seekable() || from.is_from_repository_of(content))
+    let (own, other) = (layer.reference(), from.reference());
+    // The registry's port counts.
+    let is_same_repository = (own.host(), own.repository()) == (other.host(), other.repository());
+    layer.digest() != from.digest() && (!own.is_seekable() || is_same_repository)
 }
 
 fn place(prefix: u32, words: usize) -> (usize, u64) {

@@ -41,15 +41,13 @@ impl StoreError {
     /// True when the disk does not give back what it was given.
     pub(crate) fn is_unreadable(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
-        let errno = source.raw_os_error().map(Errno::from_raw_os_error);
-        matches!(errno, Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+        matches!(Errno::from_io_error(source), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
     }
 
     /// True when it is this process that lacks something, so that the next layer would fare no better.
     pub(crate) fn is_shortage(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
-        let errno = source.raw_os_error().map(Errno::from_raw_os_error);
-        matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+        matches!(Errno::from_io_error(source), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
     }
 
     /// A full disk and a full quota are the same to the caller: serve without keeping.

@@ -169,12 +169,13 @@ pub(crate) struct Kept(Mutex<Counted>);
 #[derive(Debug, Default)]
 struct Counted {
     bytes: u64,
-    total: Option<Arc<AtomicU64>>,
+    /// Until it joins a total, it has one of its own.
+    total: Arc<AtomicU64>,
 }
 
 impl Kept {
     pub fn within(total: &Arc<AtomicU64>) -> Self {
-        Self(Mutex::new(Counted { bytes: 0, total: Some(total.clone()) }))
+        Self(Mutex::new(Counted { bytes: 0, total: total.clone() }))
     }
 
     pub fn bytes(&self) -> u64 {
@@ -184,34 +185,26 @@ impl Kept {
     pub fn add(&self, bytes: u64) {
         let mut counted = self.0.lock();
         counted.bytes += bytes;
-        if let Some(total) = &counted.total {
-            total.fetch_add(bytes, Ordering::Relaxed);
-        }
+        counted.total.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub fn subtract(&self, bytes: u64) {
         let mut counted = self.0.lock();
         counted.bytes -= bytes;
-        if let Some(total) = &counted.total {
-            total.fetch_sub(bytes, Ordering::Relaxed);
-        }
+        counted.total.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Counts towards this total, and no longer towards another one.
     pub fn join(&self, total: &Arc<AtomicU64>) {
         let mut counted = self.0.lock();
         // First: counted twice, if only for a moment, it could cost another layer its place.
-        if let Some(before) = counted.total.replace(total.clone()) {
-            before.fetch_sub(counted.bytes, Ordering::Relaxed);
-        }
+        counted.total.fetch_sub(counted.bytes, Ordering::Relaxed);
+        counted.total = total.clone();
         total.fetch_add(counted.bytes, Ordering::Relaxed);
     }
 
     /// Leaves the total.
     pub fn leave(&self) {
-        let mut counted = self.0.lock();
-        if let Some(total) = counted.total.take() {
-            total.fetch_sub(counted.bytes, Ordering::Relaxed);
-        }
+        self.join(&Arc::default());
     }
 }

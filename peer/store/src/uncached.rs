@@ -5,7 +5,6 @@ use std::path::Path;
 
 use d7y_types::BLOCK_BYTES;
 use rustix::fs::{Advice, OFlags, fadvise};
-use rustix::io::Errno;
 
 /// A file read from its disk, whatever the page cache has of it.
 ///
@@ -22,7 +21,7 @@ impl Uncached {
     pub fn open(path: &Path) -> io::Result<Self> {
         let direct = OpenOptions::new().read(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path);
         let (file, direct) = match direct {
-            Err(refused) if is_invalid(&refused) => (File::open(path)?, false),
+            Err(refused) if refused.kind() == io::ErrorKind::InvalidInput => (File::open(path)?, false),
             file => (file?, true),
         };
         Ok(Self { file, direct, buffer: Vec::new() })
@@ -40,7 +39,7 @@ impl Uncached {
     pub fn read(&mut self, offset: u64, bytes: usize) -> io::Result<&[u8]> {
         if self.direct {
             match self.read_direct(offset, bytes) {
-                Err(refused) if is_invalid(&refused) => {
+                Err(refused) if refused.kind() == io::ErrorKind::InvalidInput => {
                     let flags = rustix::fs::fcntl_getfl(&self.file)?;
                     rustix::fs::fcntl_setfl(&self.file, flags - OFlags::DIRECT)?;
                     self.direct = false;
@@ -79,10 +78,6 @@ impl Uncached {
 pub(crate) fn forget_cached(file: &File) -> io::Result<()> {
     file.sync_data()?;
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
-}
-
-fn is_invalid(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(Errno::INVAL.raw_os_error())
 }
 
 #[cfg(test)]

@@ -71,8 +71,7 @@ impl Budget {
 
     /// Asks the file system.
     pub(super) fn is_below_floor(&self) -> bool {
-        let space = Space::of(&self.contents.options.directory);
-        space.is_some_and(|space| space.free_bytes < space.percent(self.floor_percent()))
+        self.space_with_floor().is_some_and(|space| space.free_bytes < space.percent(self.floor_percent()))
     }
 
     /// The tasks that other peers still lack, which are evicted after the rest of the cache. Replaces the earlier set.
@@ -86,11 +85,7 @@ impl Budget {
 
     /// Evicts idle cache until `bytes` more fit above the floor. False when they do not. Asks the file system.
     pub(super) fn make_room_above_floor(&self, task: Sha256Digest, bytes: u64) -> bool {
-        let Some(space) =
-            (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory)).flatten()
-        else {
-            return true;
-        };
+        let Some(space) = self.space_with_floor() else { return true };
         let (is_preheat, is_within_least) = (self.is_only_preheated(task), bytes <= least_cache_bytes(space));
         let wanted = self.refusal_bytes(space, is_preheat).saturating_add(bytes);
         space.free_bytes >= wanted
@@ -169,8 +164,11 @@ impl Budget {
 
     /// The file system's space, unless there is no floor or the cache is too small to be given up for it.
     fn crowding_space(&self) -> Option<Space> {
-        let space = (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory)).flatten();
-        space.filter(|space| self.exceeds_least_cache(*space, 0))
+        self.space_with_floor().filter(|space| self.exceeds_least_cache(*space, 0))
+    }
+
+    fn space_with_floor(&self) -> Option<Space> {
+        (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory))?
     }
 
     fn exceeds_least_cache(&self, space: Space, more_bytes: u64) -> bool {

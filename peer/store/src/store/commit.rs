@@ -32,17 +32,12 @@ impl Store {
 
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
-        match content.into() {
-            small
-                if Record::may_hold(&small)
-                    && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) =>
-            {
-                let directory = self.contents.staging_path("small");
-                Staging::create(directory, small, Keep::Memory, self.contents.staging_area())
-                    .map(Staging::shared)
-            }
-            content => self.stage_on_disk(content),
+        let content: Content = content.into();
+        if !Record::may_hold(&content) || content.bytes().is_none_or(|bytes| bytes > SMALL_FILE_BYTES) {
+            return self.stage_on_disk(content);
         }
+        let directory = self.contents.staging_path("small");
+        Staging::create(directory, content, Keep::Memory, self.contents.staging_area()).map(Staging::shared)
     }
 
     /// Keeps a large file out of the page cache while it is staged, because nobody will read it soon. No file that is staged so
