@@ -7,7 +7,6 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d7y_memory::MemoryBudget;
 use d7y_types::{Expense, FileRef};
 use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, TE, USER_AGENT};
 use http::request::Parts;
@@ -23,10 +22,10 @@ use crate::error::{OriginError, Wait};
 use crate::file::{DirectFile, SignedUrl};
 use crate::net::addresses::{Reach, refused};
 use crate::net::{
-    AGENT, BudgetTurns, Patience, Payload, ProxyConnector, StreamedBody, Trust, connector, pool,
-    unless_stranded, unreachable_host,
+    AGENT, Patience, Payload, ProxyConnector, StreamedBody, Trust, connector, pool, unless_stranded,
+    unreachable_host,
 };
-use crate::origin::{Origin, missing_ca, own_variable};
+use crate::origin::{Origin, missing_ca};
 use crate::web::access::FileAccess;
 
 /// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
@@ -43,12 +42,10 @@ pub struct Forwarder {
     /// By host, with the port where it is not the scheme's own.
     with_own_ca: HashMap<String, Clients>,
     connector: ProxyConnector,
-    config: Arc<OriginConfig>,
+    /// Has the configuration, and the budgets for the requests that are this peer's own.
+    origin: Origin,
     /// For [`Self::direct`]; made at its first use.
     direct: OnceLock<Option<Origin>>,
-    /// For the requests that are this peer's own.
-    budgets: Arc<BudgetTurns>,
-    memory: MemoryBudget,
 }
 
 #[derive(Debug)]
@@ -92,8 +89,7 @@ impl Origin {
         let connector = connector(&self.config.timeouts, &proxies);
         let (default, with_own_ca) =
             Trust::system().clients(&self.config.registries, |tls| Clients::new(&tls, &connector))?;
-        let (config, budgets, memory) = (self.config.clone(), self.budgets().clone(), self.memory().clone());
-        Ok(Forwarder { default, with_own_ca, connector, config, direct: OnceLock::new(), budgets, memory })
+        Ok(Forwarder { default, with_own_ca, connector, origin: self.clone(), direct: OnceLock::new() })
     }
 }
 
@@ -149,8 +145,7 @@ impl Forwarder {
         } else {
             let wants_trailers = is_http2 && request.headers().contains_key(TE);
             let client = if wants_trailers { &clients.negotiating } else { &clients.http1 };
-            unless_stranded(request, self.config.timeouts.short_response(), |request| client.request(request))
-                .await
+            unless_stranded(request, self.response_timeout(), |request| client.request(request)).await
         };
         let Some(sent) = sent else {
             let closed = io::Error::new(
@@ -185,13 +180,13 @@ impl Forwarder {
         let bad = |_| OriginError::Url(url.split('?').next().unwrap_or_default().chars().take(256).collect());
         let uri: Uri = url.parse().map_err(bad)?;
         let host = host_of(&uri);
-        let _turn =
-            self.budgets.turn_within(&host, Expense::Request, self.config.timeouts.queue.get()).await?;
+        let queue = self.origin.config.timeouts.queue.get();
+        let _turn = self.origin.budgets().turn_within(&host, Expense::Request, queue).await?;
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let mut request = Request::new(body.body());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
-        let answer = tokio::time::timeout(self.config.timeouts.short_response(), self.send(request)).await;
+        let answer = tokio::time::timeout(self.response_timeout(), self.send(request)).await;
         let answer = answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })?;
         answer.map_err(OriginError::for_file)
     }
@@ -208,10 +203,9 @@ impl Forwarder {
         url: SignedUrl,
     ) -> Result<DirectFile, OriginError> {
         let make = || {
-            let mut config = OriginConfig::clone(&self.config);
+            let mut config = OriginConfig::clone(&self.origin.config);
             (config.max_connections_per_host, config.retry.attempts) = (DIRECT_CONNECTIONS, NonZeroU32::MIN);
-            let (budgets, memory) = (self.budgets.clone(), self.memory.clone());
-            Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, budgets, memory).ok()
+            self.origin.with_reach(self.connector.proxies.reach.clone(), config)
         };
         let origin = self.direct.get_or_init(make).as_ref().ok_or_else(missing_ca)?;
         Ok(DirectFile::relayed(origin, file, access, url))
@@ -219,13 +213,17 @@ impl Forwarder {
 
     /// Any number of attempts, within `origin.timeouts.noProgress`.
     pub(crate) fn patience(&self) -> Patience {
-        let retry = RetryConfig { attempts: NonZeroU32::MAX, ..self.config.retry.clone() };
-        Patience::new(retry, self.config.timeouts.no_progress.get())
+        let retry = RetryConfig { attempts: NonZeroU32::MAX, ..self.origin.config.retry.clone() };
+        Patience::new(retry, self.origin.config.timeouts.no_progress.get())
+    }
+
+    fn response_timeout(&self) -> Duration {
+        self.origin.config.timeouts.short_response()
     }
 
     /// True when a pod's author chooses the URLs.
     pub(crate) fn is_for_tenant(&self) -> bool {
-        self.config.is_for_tenant
+        self.origin.config.is_for_tenant
     }
 
     /// A connection to the host and port of an https URI, without TLS: that is for the caller's client to speak.
@@ -234,9 +232,7 @@ impl Forwarder {
     /// It cannot be reached, or may not.
     pub async fn tunnel(&self, uri: Uri) -> Result<TcpStream, OriginError> {
         let host = host_of(&uri);
-        match tokio::time::timeout(self.config.timeouts.short_response(), self.connector.clone().oneshot(uri))
-            .await
-        {
+        match tokio::time::timeout(self.response_timeout(), self.connector.clone().oneshot(uri)).await {
             Ok(Ok(stream)) => Ok(stream.into_tcp()),
             Ok(Err(error)) => Err(match refused(&*error) {
                 Some(address) => OriginError::Address { host, address },

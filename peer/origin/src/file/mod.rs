@@ -15,8 +15,9 @@ pub use link::LinkTarget;
 pub use signed_url::{Renewal, SignedUrl};
 pub use urls::{file_url, origin_url};
 
-use d7y_types::{ByteRange, FileRef, FileVersion};
+use std::sync::Arc;
 
+use d7y_types::{ByteRange, FileRef, FileVersion};
 use url::Url;
 
 use crate::error::{OriginError, TreeFault};
@@ -148,18 +149,18 @@ impl Origin {
             return self.file_client(url, access).map(OfOrigin::Web);
         };
         let ((url, _), timeouts) = (tree_url(protocol, url)?, &self.config.timeouts);
-        let path: Box<dyn TreePath> = match protocol {
-            TreeProtocol::Disk => Box::new(self.file_roots.find(&url, timeouts.short_idle())?),
+        let path: Arc<dyn TreePath> = match protocol {
+            TreeProtocol::Disk => Arc::new(self.file_roots.find(&url, timeouts.short_idle())?),
             TreeProtocol::WebHdfs(scheme) => {
                 let client = self.file_client(&HdfsPath::endpoint(scheme, &url), access)?;
-                Box::new(HdfsPath::new(client, url.clone()))
+                Arc::new(HdfsPath::new(client, url.clone()))
             }
-            TreeProtocol::Sftp => Box::new(SftpPath::new(url.clone(), &access.headers, timeouts)?),
+            TreeProtocol::Sftp => Arc::new(SftpPath::new(url.clone(), &access.headers, timeouts)?),
             TreeProtocol::Ftp(tls) => {
                 let own = &self.fetcher.transport.proxies.reach;
                 let reach = access.reach(&self.config).unwrap_or_else(|| own.clone());
                 let connector = Connector::new(reach, timeouts.connect.get());
-                Box::new(FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config))
+                Arc::new(FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config))
             }
         };
         let (patience, of_stranger) = (self.patience(), access.of_stranger);
@@ -169,15 +170,9 @@ impl Origin {
     fn file_client(&self, url: &str, access: &FileAccess) -> Result<FileClient, OriginError> {
         let (url, _) = file_url(url)?;
         let url = Url::parse(&url).map_err(|_| OriginError::Url(String::new()))?;
-        let registries = match access {
-            FileAccess { of_pod: true, .. } => self.for_pods()?.registries.clone(),
-            FileAccess { of_stranger: true, .. } => self.strangers()?,
-            _ => self.registries.clone(),
-        };
-        let client = registries.client(&host_and_port(&url));
         Ok(FileClient {
             transport: self.fetcher.transport.clone(),
-            client,
+            client: self.registries_for(access)?.client(&host_and_port(&url)),
             url,
             headers: access.headers.clone(),
             retry: self.retry.clone(),

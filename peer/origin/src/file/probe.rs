@@ -7,6 +7,7 @@ use crate::error::OriginError;
 use crate::file::OfOrigin;
 use crate::net::Paused;
 use crate::origin::Origin;
+use crate::tree::client::TreeClient;
 use crate::tree::tree_url::TreeProtocol;
 use crate::web::access::FileAccess;
 use crate::web::client::FileClient;
@@ -30,9 +31,7 @@ impl Origin {
     pub async fn identify_file(&self, url: &str, access: &FileAccess) -> Result<FileIdentity, OriginError> {
         let client = match self.origin_of(url, access)? {
             OfOrigin::Web(client) => client,
-            OfOrigin::Tree(client) => {
-                return Ok(self.sampled_in_tree(url, access, client.find().await?).await);
-            }
+            OfOrigin::Tree(client) => return identify_in_tree(client, Samples::Needed).await,
         };
         let own = client.head().await?;
         Ok(sampled(identify(client.clone(), &own).await, client, &own).await)
@@ -51,13 +50,7 @@ impl Origin {
     ) -> Result<FileIdentity, OriginError> {
         let client = match self.origin_of(url, access)? {
             OfOrigin::Web(client) => client,
-            OfOrigin::Tree(client) => {
-                let version = client.find().await?;
-                return Ok(match samples {
-                    Samples::Unneeded => FileIdentity { version, sharing: Sharing::Cluster },
-                    Samples::Needed => self.sampled_in_tree(url, access, version).await,
-                });
-            }
+            OfOrigin::Tree(client) => return identify_in_tree(client, samples).await,
         };
         let own =
             client.patiently(async |client, patience| client.head_if_implemented(patience).await).await?;
@@ -73,29 +66,6 @@ impl Origin {
         })
     }
 
-    /// Reads one sample at a time, because an FTP server may allow only one connection.
-    async fn sampled_in_tree(&self, url: &str, access: &FileAccess, version: FileVersion) -> FileIdentity {
-        // There a version is only a date and a length, which a changed file can keep.
-        let is_dated = matches!(TreeProtocol::of(url), Some(TreeProtocol::Ftp(_) | TreeProtocol::Sftp));
-        let Some(bytes) = version.bytes.filter(|bytes| *bytes > 0 && is_dated) else {
-            return FileIdentity { version, sharing: Sharing::Cluster };
-        };
-        let read = async {
-            let mut samples = Vec::new();
-            for range in ranges_of(bytes) {
-                let OfOrigin::Tree(client) = self.origin_of(url, access)? else { break };
-                samples.extend(client.read(version.clone(), range.offset..range.end()).read_to_end().await?);
-            }
-            Ok::<_, OriginError>(samples)
-        };
-        match Box::pin(read).await {
-            Ok(samples) => {
-                FileIdentity { version: with_hash_of(&samples, version), sharing: Sharing::Cluster }
-            }
-            Err(_) => FileIdentity { version, sharing: Sharing::Never(Unshareable::NoSamples) },
-        }
-    }
-
     /// True when the HTTP URL that another peer has named opens a file of this length, without any header. One request, for one byte.
     pub async fn opens_file(&self, file: &FileRef, bytes: u64) -> bool {
         let Ok(OfOrigin::Web(client)) = self.origin_of_file(file, &FileAccess::of_stranger()) else {
@@ -106,6 +76,25 @@ impl Origin {
         let head = client.first_byte(&mut client.patience()).await;
         head.is_ok_and(|head| head.version().bytes == Some(bytes) && head.confirms(&version, None))
     }
+}
+
+/// Reads one sample at a time, because an FTP server may allow only one connection.
+async fn identify_in_tree(client: TreeClient, samples: Samples) -> Result<FileIdentity, OriginError> {
+    let (version, protocol) = (client.find().await?, TreeProtocol::of(&client.url.to_string()));
+    // There a version is only a date and a length, which a changed file can keep.
+    let is_dated = matches!(protocol, Some(TreeProtocol::Ftp(_) | TreeProtocol::Sftp));
+    let Some(bytes @ 1..) = version.bytes.filter(|_| is_dated && samples == Samples::Needed) else {
+        return Ok(FileIdentity { version, sharing: Sharing::Cluster });
+    };
+    let mut all = Vec::new();
+    for range in ranges_of(bytes) {
+        let mut sample = client.read(version.clone(), range.offset..range.end());
+        let Ok(part) = Box::pin(sample.read_to_end()).await else {
+            return Ok(FileIdentity { version, sharing: Sharing::Never(Unshareable::NoSamples) });
+        };
+        all.extend(part);
+    }
+    Ok(FileIdentity { version: with_hash_of(&all, version), sharing: Sharing::Cluster })
 }
 
 async fn identify(client: FileClient, own: &FileHead) -> FileIdentity {

@@ -17,7 +17,7 @@ use url::Url;
 
 use super::Hub;
 use super::name::RepositoryName;
-use super::snapshot::MAX_ENTRIES;
+use super::snapshot::{MAX_ENTRIES, MAX_PARSED_BYTES};
 use crate::error::{OriginError, ProtocolFault, Wait};
 use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 
@@ -152,23 +152,19 @@ fn lacks_tree_api<B>(answer: &Response<B>) -> bool {
 }
 
 /// The memory for all parsed documents of one listing. A pod's author can choose the hub, and so all that it sends.
+#[derive(Default)]
 pub(super) struct ListingMemory {
-    limit: usize,
     used: usize,
     turn: Option<SemaphorePermit<'static>>,
 }
 
 impl ListingMemory {
-    pub fn new(limit: usize) -> Self {
-        Self { limit, used: 0, turn: None }
-    }
-
     /// `None` if the document or the listing is too large.
     async fn read(&mut self, mut body: Incoming) -> Result<Option<Vec<u8>>, hyper::Error> {
         let mut text = Vec::new();
         while let Some(data) = next_data(&mut body).await? {
             self.used += parsed_json_bytes(&data);
-            if self.used > self.limit || text.len() + data.len() > MAX_DOCUMENT_BYTES {
+            if self.used > MAX_PARSED_BYTES || text.len() + data.len() > MAX_DOCUMENT_BYTES {
                 return Ok(None);
             }
             if self.used > SMALL_LISTING_BYTES && self.turn.is_none() {

@@ -38,7 +38,7 @@ const MAX_LFS_FILES: usize = 1000;
 /// The peer's socket carries this much in one answer.
 const MAX_BYTES: usize = 4 << 20;
 /// The memory for the parsed description and listing. A repository of [`MAX_ENTRIES`] files needs up to about 10 MiB.
-const MAX_PARSED_BYTES: usize = 16 << 20;
+pub(super) const MAX_PARSED_BYTES: usize = 16 << 20;
 /// The cluster shares the answer that a repository has no public snapshot for this long.
 const CURRENT_FOR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -227,7 +227,7 @@ impl Hub {
     /// become private or gated.
     async fn is_closed(&self, name: &RepositoryName) -> Option<bool> {
         let about = name.api_url(self.root(), &["revision", &name.revision], Some("expand=gated"));
-        let (hub, mut memory) = (Self { pause: None, ..self.clone() }, ListingMemory::new(MAX_PARSED_BYTES));
+        let (hub, mut memory) = (Self { pause: None, ..self.clone() }, ListingMemory::default());
         match hub.document(about, None, &mut memory).await {
             Ok(found) => Some(found.is_none_or(|it| is_gated(&it))),
             Err(error) => matches!(error, OriginError::Address { .. }).then_some(true),
@@ -276,7 +276,7 @@ impl Hub {
         // A caller with a token need not wait for the quota of anonymous requests.
         let hub = Self { pause: self.pause.clone().filter(|_| token.is_none()), ..self.clone() };
         let about = name.api_url(self.root(), &["revision", &name.revision], Some("expand=gated"));
-        let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
+        let mut memory = ListingMemory::default();
         let may_be_public = match hub.in_time(Box::pin(hub.document(about, None, &mut memory))).await {
             Ok(Some(description)) => !is_gated(&description),
             Ok(None) => true,
@@ -294,7 +294,7 @@ impl Hub {
         token: Option<&HeaderValue>,
     ) -> Result<Option<(RepositoryName, SnapshotDocument)>, OriginError> {
         let url = name.api_url(self.root(), &["revision", &name.revision], None);
-        let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
+        let mut memory = ListingMemory::default();
         let Some(description) = self.document(url, token, &mut memory).await? else { return Ok(None) };
         let is_meant =
             |commit: &&str| is_commit(commit) && (*commit == name.revision || !is_commit(&name.revision));
@@ -373,7 +373,7 @@ async fn parsed(
     end: Instant,
 ) -> Option<Option<SnapshotDocument>> {
     let text = tokio::time::timeout_at(end, read).await.ok()??;
-    // A peer of 0.3.0 limits only the length of the documents that it builds.
+    // Another peer may have built the document, so its cost is checked here too.
     (parsed_json_bytes(&text) <= MAX_PARSED_BYTES).then(|| serde_json::from_slice(&text).ok())?
 }
 

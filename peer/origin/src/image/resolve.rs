@@ -102,16 +102,6 @@ impl Origin {
         Ok(Image { root, manifest: digest, built_for, layers, other_blobs, annotations, documents: bodies })
     }
 
-    /// The config of an image that was found under this name, whatever the name means by now.
-    ///
-    /// # Errors
-    /// As [`Self::image`].
-    pub async fn config_of(&self, name: &ImageName, image: &Image) -> Result<Vec<u8>, ImageError> {
-        let name = ImageName { version: Version::Digest(image.manifest), ..name.clone() };
-        let manifest = self.find(&name, &Platform::own()).await?.manifest;
-        self.config(&name, &manifest.config).await
-    }
-
     /// The manifest for the platform, through indexes of indexes, depth first and in the order in which
     /// [`documents::candidates`] has the entries.
     pub(super) async fn find(

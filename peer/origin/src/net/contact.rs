@@ -1,31 +1,22 @@
 //! Tells a read that got no connection from one that has cost the origin something.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
-/// The record of all requests of one read. Clones share it.
+/// Whether any request of one read has connected, or `None` before the first has ended. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Contact(Arc<Outcomes>);
-
-#[derive(Debug, Default)]
-struct Outcomes {
-    connected: AtomicBool,
-    failed: AtomicBool,
-    first_failure: Notify,
-}
+pub struct Contact(watch::Sender<Option<bool>>);
 
 impl Contact {
     /// True when the read has tried to connect and has reached no host, so that another try costs the origin nothing.
     pub fn is_unreachable(&self) -> bool {
-        self.0.failed.load(Ordering::Relaxed) && !self.0.connected.load(Ordering::Relaxed)
+        *self.0.borrow() == Some(false)
     }
 
-    /// Ends if the read has got no connection in this time after its first failure. Only one caller may wait.
+    /// Ends if the read has got no connection in this time after its first failure.
     pub async fn stays_unreachable(&self, time: Duration) {
-        self.0.first_failure.notified().await;
+        let _ = self.0.subscribe().wait_for(Option::is_some).await;
         tokio::time::sleep(time).await;
         if !self.is_unreachable() {
             std::future::pending().await
@@ -33,10 +24,6 @@ impl Contact {
     }
 
     pub(crate) fn note(&self, has_connected: bool) {
-        let outcome = if has_connected { &self.0.connected } else { &self.0.failed };
-        outcome.store(true, Ordering::Relaxed);
-        if !has_connected {
-            self.0.first_failure.notify_one();
-        }
+        self.0.send_modify(|any| *any.get_or_insert(false) |= has_connected);
     }
 }

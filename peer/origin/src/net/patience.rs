@@ -1,4 +1,3 @@
-use std::future::Future;
 use std::time::Duration;
 
 use d7y_types::Expense;

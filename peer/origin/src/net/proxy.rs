@@ -1,6 +1,5 @@
 //! The way through an HTTP proxy: which requests take it, as Go's httpproxy decides, by which containerd pulls, and how.
 
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -238,13 +237,10 @@ impl Service<Uri> for ProxyConnector {
                 return Ok(OutboundConnection::new(connector.connect(target).await?));
             };
             connector.check_proxied(&target).await?;
-            let name = proxy.name.clone();
-            let failed = |source| ProxyError { proxy: name, source };
+            let failed = |source| ProxyError { proxy: proxy.name.clone(), source };
             // The proxy itself is the operator's choice.
-            let io = match connector.unguarded(proxy.base.clone()).await {
-                Ok(io) => io,
-                Err(error) => return Err(failed(io::Error::other(error)).into()),
-            };
+            let io =
+                connector.unguarded(proxy.base.clone()).await.map_err(io::Error::other).map_err(failed)?;
             let Some(tunnel) = tunnel else {
                 return Ok(OutboundConnection { absolute_form: true, ..OutboundConnection::new(io) });
             };

@@ -1,7 +1,9 @@
 use std::collections::HashMap;
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::InconsistentKeys::KeyMismatch;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -9,9 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use crate::config::{CaFileError, ConfigError, ConfigFault, RegistryConfig};
 
@@ -24,15 +24,7 @@ pub(crate) struct Trust {
     roots: RootCertStore,
     /// The certificates of a caFile, as they are.
     own: Vec<CertificateDer<'static>>,
-    /// The client certificate and key that identify us to the registry.
-    identity: Option<Arc<Identity>>,
     anybody: bool,
-}
-
-#[derive(Debug)]
-struct Identity {
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
 }
 
 impl Trust {
@@ -50,7 +42,7 @@ impl Trust {
     }
 
     pub fn nobody() -> Self {
-        Self { roots: RootCertStore::empty(), own: Vec::new(), identity: None, anybody: false }
+        Self { roots: RootCertStore::empty(), own: Vec::new(), anybody: false }
     }
 
     /// The certificates at `path` besides.
@@ -66,20 +58,6 @@ impl Trust {
             (0, _) => Err(CaFileError::NoCertificate(path.to_owned())),
             _ => Ok(Self { roots, own: self.own.iter().cloned().chain(own).collect(), ..self.clone() }),
         }
-    }
-
-    /// With a certificate of our own; it and its key may be in one file.
-    pub fn with_identity(self, certificate: &Path, key: &Path) -> Result<Self, CaFileError> {
-        let none = |path: &Path| CaFileError::NoCertificate(path.to_owned());
-        let chain: Vec<_> = CertificateDer::pem_file_iter(certificate)
-            .map_err(|_| none(certificate))?
-            .filter_map(Result::ok)
-            .collect();
-        let key = PrivateKeyDer::from_pem_file(key).map_err(|_| none(key))?;
-        if chain.is_empty() {
-            return Err(none(certificate));
-        }
-        Ok(Self { identity: Some(Arc::new(Identity { chain, key })), ..self })
     }
 
     /// Any server is trusted: somebody has configured `skip_verify`.
@@ -111,7 +89,6 @@ impl Trust {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let identity = self.identity.clone();
         let builder = if self.own.is_empty() && !self.anybody {
             builder.with_root_certificates(self.roots)
         } else {
@@ -120,14 +97,27 @@ impl Trust {
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(Verifier { trust: self, algorithms }))
         };
-        let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
-        let key = builder.crypto_provider().key_provider.load_private_key(identity.key.clone_key())?;
-        let certified = CertifiedKey::new(identity.chain.clone(), key);
-        // The server checks the certificate. rustls cannot parse some that servers accept, such as X.509 version 1.
-        match certified.keys_match() {
-            Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(error),
-            _ => Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))),
+        Ok(builder.with_no_client_auth())
+    }
+
+    /// The same with a client certificate; it and its key may be in one file.
+    pub fn with_identity(self, certificate: &Path, key: &Path) -> Result<ClientConfig, Box<dyn Error>> {
+        let none = |path: &Path| CaFileError::NoCertificate(path.to_owned());
+        let sections = CertificateDer::pem_file_iter(certificate).map_err(|_| none(certificate))?;
+        let chain: Vec<_> = sections.filter_map(Result::ok).collect();
+        let key = PrivateKeyDer::from_pem_file(key).map_err(|_| none(key))?;
+        if chain.is_empty() {
+            return Err(none(certificate).into());
         }
+        let mut config = self.client_config()?;
+        let key = config.crypto_provider().key_provider.load_private_key(key)?;
+        let certified = CertifiedKey::new(chain, key);
+        // The server checks the certificate. rustls cannot parse some that servers accept, such as X.509 version 1.
+        if let Err(error @ rustls::Error::InconsistentKeys(KeyMismatch)) = certified.keys_match() {
+            return Err(error.into());
+        }
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
+        Ok(config)
     }
 }
 

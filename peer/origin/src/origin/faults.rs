@@ -2,14 +2,23 @@
 
 use std::path::Path;
 
-use crate::config::{ConfigFault, OriginConfig, Timeouts};
+use crate::config::{ConfigFault, OriginConfig};
 use crate::net::Proxy;
 use crate::registry::endpoints::{is_registry, registry_faults};
 
 impl OriginConfig {
     /// The faults of this configuration, including those of the files that it names.
     pub fn faults(&self) -> Vec<ConfigFault> {
-        let mut faults: Vec<_> = self.timeouts.faults().collect();
+        let timeouts = [
+            ("timeouts.connect", self.timeouts.connect.get()),
+            ("timeouts.response", self.timeouts.short_response()),
+            ("timeouts.idle", self.timeouts.short_idle()),
+            ("timeouts.noProgress", self.timeouts.no_progress.get()),
+            ("timeouts.queue", self.timeouts.queue.get()),
+            ("timeouts.credentialHelper", self.timeouts.credential_helper.get()),
+        ];
+        let zero = timeouts.into_iter().filter(|(_, value)| value.is_zero());
+        let mut faults: Vec<_> = zero.map(|(key, _)| ConfigFault::ZeroTimeout(key)).collect();
         faults.extend(registry_faults(&self.registries));
         let bad_hosts = self.parallel_ranges.keys().filter(|host| !is_registry(host));
         faults.extend(bad_hosts.cloned().map(ConfigFault::RangesHost));
@@ -32,28 +41,12 @@ fn is_proxy(text: &str) -> bool {
     Proxy::parse(text).is_some_and(|proxy| proxy.authorization.is_none())
 }
 
-impl Timeouts {
-    fn faults(&self) -> impl Iterator<Item = ConfigFault> {
-        [
-            ("timeouts.connect", self.connect.get()),
-            ("timeouts.response", self.short_response()),
-            ("timeouts.idle", self.short_idle()),
-            ("timeouts.noProgress", self.no_progress.get()),
-            ("timeouts.queue", self.queue.get()),
-            ("timeouts.credentialHelper", self.credential_helper.get()),
-        ]
-        .into_iter()
-        .filter(|(_, value)| value.is_zero())
-        .map(|(key, _)| ConfigFault::ZeroTimeout(key))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Origin, RegistryConfig};
+    use crate::{Origin, RegistryConfig, Timeouts};
 
     #[test]
     fn all_faults_are_reported_together() {

@@ -45,9 +45,10 @@ pub struct Origin {
     pub(crate) file_roots: Arc<FileRoots>,
     /// For URLs that other peers name; made when the first does.
     pub(crate) strangers: Arc<OnceLock<Option<Arc<Registries>>>>,
+    /// The same for URLs that the authors of pods name.
+    pub(crate) of_pods: Arc<OnceLock<Option<Arc<Registries>>>>,
     /// The same for clients of the proxy, with connections of its own: no layer waits for theirs.
     pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
-    pub(crate) of_pods: Arc<OnceLock<Option<Origin>>>,
     /// Registries, too, are asked by the clients of `strangers`.
     pub(crate) is_for_strangers: bool,
     /// Of blobs, as in `Patience`.
@@ -74,7 +75,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::unshared(Reach::of(&config), config, variable)
+        Self::within(Reach::of(&config), config, variable, None)
     }
 
     /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless
@@ -83,19 +84,15 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn guarded(config: OriginConfig) -> Result<Self, ConfigError> {
-        Self::unshared(Reach::Guarded(config.hosts()), config, &own_variable)
+        Self::within(Reach::Guarded(config.hosts()), config, &own_variable, None)
     }
 
-    fn unshared(reach: Reach, config: OriginConfig, env: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::within(reach, config, env, Arc::default(), MemoryBudget::default())
-    }
-
-    pub(crate) fn within(
+    /// It shares the budgets and the memory of a `parent`.
+    fn within(
         reach: Reach,
         config: OriginConfig,
         variable: Environment<'_>,
-        budgets: Arc<BudgetTurns>,
-        memory: MemoryBudget,
+        parent: Option<&Self>,
     ) -> Result<Self, ConfigError> {
         let faults = config.faults();
         if !faults.is_empty() {
@@ -103,39 +100,32 @@ impl Origin {
         }
         let proxies = Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach);
         let registries = Registries::new(&config, &proxies)?;
-        let kept = Arc::new(config.clone());
-        let helpers =
-            Helpers::from_env(config.timeouts.credential_helper.get(), &config.credential_helper_env);
-        let store =
-            CredentialStore::new(config.docker_config.or_else(|| default_docker_config(variable)), helpers);
+        let helper_limit = config.timeouts.credential_helper.get();
+        let helpers = Helpers::from_env(helper_limit, &config.credential_helper_env);
+        let docker_config = config.docker_config.clone().or_else(|| default_docker_config(variable));
         let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
+        let classes = config.parallel_ranges.iter().map(|(host, class)| (host_in_urls(host), *class));
         let transport = Arc::new(Transport {
-            hosts: Hosts::new(slots, memory),
+            hosts: Hosts::new(slots, parent.map(Self::memory).cloned().unwrap_or_default()),
             pulls: Default::default(),
             resets: Default::default(),
             pauses: Default::default(),
-            parallel_ranges: config
-                .parallel_ranges
-                .iter()
-                .map(|(host, class)| (host_in_urls(host), *class))
-                .collect(),
-            budgets,
-            timeouts: config.timeouts,
+            parallel_ranges: classes.collect(),
+            budgets: parent.map(Self::budgets).cloned().unwrap_or_default(),
+            timeouts: config.timeouts.clone(),
             proxies,
             max_retry_after: config.retry.max_retry_after.get(),
         });
-        let mut tokens = Tokens::new(transport.clone(), store);
-        if kept.uses_kubelet_providers {
-            tokens.providers = KubeletProviders::from_env(variable, kept.timeouts.credential_helper.get());
+        let mut tokens = Tokens::new(transport.clone(), CredentialStore::new(docker_config, helpers));
+        if config.uses_kubelet_providers {
+            tokens.providers = KubeletProviders::from_env(variable, helper_limit);
         }
-        let fetcher = Arc::new(Fetcher::new(transport, tokens));
-        let (registries, retry) = (Arc::new(registries), config.retry);
         Ok(Self {
-            fetcher,
-            registries,
-            retry,
-            file_roots: Arc::new(FileRoots::new(&kept.file_roots)),
-            config: kept,
+            fetcher: Arc::new(Fetcher::new(transport, tokens)),
+            registries: Arc::new(registries),
+            retry: config.retry.clone(),
+            file_roots: Arc::new(FileRoots::new(&config.file_roots)),
+            config: Arc::new(config),
             strangers: Arc::default(),
             proxied: Arc::default(),
             of_pods: Arc::default(),
@@ -163,7 +153,7 @@ impl Origin {
         if !access.of_pod {
             return Ok(self.clone());
         }
-        Ok(Self { registries: self.for_pods()?.registries.clone(), is_for_strangers: false, ..self.clone() })
+        Ok(Self { registries: self.registries_for(access)?, is_for_strangers: false, ..self.clone() })
     }
 
     /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget, and a silent
@@ -215,26 +205,27 @@ impl Origin {
         &self.fetcher.transport.hosts.memory
     }
 
-    /// Clients that reach nothing that only this machine can reach.
-    pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
-        let proxies = || self.fetcher.transport.proxies.within(Reach::Guarded(self.config.hosts()));
-        let make = || Registries::new(&self.config, &proxies()).ok().map(Arc::new);
-        self.strangers.get_or_init(make).clone().ok_or_else(missing_ca)
+    /// Clients that reach only the hosts which this access allows.
+    pub(crate) fn registries_for(&self, access: &FileAccess) -> Result<Arc<Registries>, OriginError> {
+        let kept = match access {
+            FileAccess { of_pod: true, .. } => &self.of_pods,
+            FileAccess { of_stranger: true, .. } => &self.strangers,
+            _ => return Ok(self.registries.clone()),
+        };
+        let make = || {
+            let proxies = self.fetcher.transport.proxies.within(access.reach(&self.config)?);
+            Registries::new(&self.config, &proxies).ok().map(Arc::new)
+        };
+        kept.get_or_init(make).clone().ok_or_else(missing_ca)
     }
 
     pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
-        let make = || self.with_reach(Reach::Elsewhere(self.config.hosts()));
+        let make = || self.with_reach(Reach::Elsewhere(self.config.hosts()), (*self.config).clone());
         self.proxied.get_or_init(make).as_ref().ok_or_else(missing_ca)
     }
 
-    pub(crate) fn for_pods(&self) -> Result<&Self, OriginError> {
-        let make = || self.with_reach(Reach::Public(self.config.hosts()));
-        self.of_pods.get_or_init(make).as_ref().ok_or_else(missing_ca)
-    }
-
-    fn with_reach(&self, reach: Reach) -> Option<Self> {
-        let (budgets, memory) = (self.budgets().clone(), self.memory().clone());
-        Self::within(reach, (*self.config).clone(), &own_variable, budgets, memory).ok()
+    pub(crate) fn with_reach(&self, reach: Reach, config: OriginConfig) -> Option<Self> {
+        Self::within(reach, config, &own_variable, Some(self)).ok()
     }
 
     /// Starts to read the blob of `layer` at byte `offset`. An offset at the end gives an empty stream, without asking
@@ -396,7 +387,8 @@ impl Origin {
         capability: Capability,
     ) -> Result<Route, OriginError> {
         check_repository(repository)?;
-        let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
+        let access = FileAccess { of_stranger: self.is_for_strangers, ..FileAccess::default() };
+        let registries = self.registries_for(&access)?;
         registries.certs.refresh().await;
         let mut patience = self.patience();
         (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
@@ -419,7 +411,7 @@ pub(crate) fn missing_ca() -> OriginError {
     OriginError::Url("a certificate file that origin.registries names no longer exists".into())
 }
 
-pub(crate) fn own_variable(name: &str) -> Option<String> {
+fn own_variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 

@@ -9,6 +9,14 @@ use flate2::write::GzDecoder;
 use crate::error::{OriginError, ProtocolFault};
 use crate::net::{Body, BodyFault, Patience};
 
+/// The body of a response, decoded if there is a `coding`.
+pub(crate) struct DecodedBody {
+    pub raw: Body,
+    /// Bytes left before the reader's position, from a server that ignores ranges.
+    pub skip: u64,
+    pub coding: Option<Box<Gunzip>>,
+}
+
 pub(crate) struct Gunzip {
     decoder: GzDecoder<Vec<u8>>,
     /// Received, and not yet decoded.
@@ -33,20 +41,33 @@ impl Gunzip {
     }
 }
 
-/// As [`Body::chunk`], but decoded if there is a `coding`. The bytes may then be empty.
-pub(crate) async fn decoded_chunk(
-    body: &mut Body,
-    coding: Option<&mut Gunzip>,
-    patience: &mut Patience,
-) -> Result<Option<Bytes>, BodyFault> {
-    let Some(coding) = coding else { return body.chunk(patience).await };
-    if coding.input.is_empty() {
-        let Some(input) = body.chunk(patience).await? else {
-            return coding.decoder.try_finish().map(|()| None).map_err(|it| BodyFault::Lost(Arc::new(it)));
-        };
-        coding.input = input;
+impl DecodedBody {
+    /// The next bytes after those to skip, never empty; none at the end.
+    pub async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
+        while let Some(mut bytes) = self.chunk(patience).await? {
+            patience.arrived();
+            let skipped = self.skip.min(bytes.len() as u64);
+            self.skip -= skipped;
+            bytes.advance(skipped as usize);
+            if !bytes.is_empty() {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
     }
-    let (host, fault) = (&body.host.name, ProtocolFault::ContentEncoding);
-    let invalid = |_| BodyFault::Stalled(OriginError::Protocol { host: host.clone(), fault });
-    coding.step().map(Some).map_err(invalid)
+
+    /// As [`Body::chunk`], but decoded. The bytes may then be empty.
+    pub async fn chunk(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
+        let Some(coding) = self.coding.as_deref_mut() else { return self.raw.chunk(patience).await };
+        if coding.input.is_empty() {
+            let lost = |error: io::Error| BodyFault::Lost(Arc::new(error));
+            match self.raw.chunk(patience).await? {
+                Some(input) => coding.input = input,
+                None => return coding.decoder.try_finish().map(|()| None).map_err(lost),
+            }
+        }
+        let (host, fault) = (&self.raw.host.name, ProtocolFault::ContentEncoding);
+        let invalid = |_| BodyFault::Stalled(OriginError::Protocol { host: host.clone(), fault });
+        coding.step().map(Some).map_err(invalid)
+    }
 }

@@ -2,15 +2,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use http::StatusCode;
 use http::header::CONTENT_ENCODING;
 use url::Url;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, ContentRange, Host, PullSlot, Reply, Want, content_length, content_range};
-use crate::read::gunzip::{Gunzip, decoded_chunk};
+use crate::net::{ContentRange, Host, PullSlot, Reply, Want, content_length, content_range};
+use crate::read::gunzip::{DecodedBody, Gunzip};
 use crate::read::ranged::{Fork, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::registry::fetch::{Fetcher, Object, ObjectAsk};
@@ -59,12 +59,9 @@ struct BlobRead {
 }
 
 struct BlobBody {
-    body: Body,
-    /// Bytes left in the body before the position, from a server that ignores ranges.
-    skip: u64,
+    body: DecodedBody,
     /// The offset in the blob at which the body ends. A server may send less than was requested.
     end: u64,
-    coding: Option<Box<Gunzip>>,
 }
 
 impl BlobStream {
@@ -150,41 +147,35 @@ impl Protocol for BlobRead {
         let (Range { start, end }, coding) = head?;
         let (skip, host, fault) = (self.position - start, reply.host, ProtocolFault::IgnoresRange);
         self.skippable = self.skippable.checked_sub(skip).ok_or(OriginError::Protocol { host, fault })?;
-        Ok(Some(BlobBody { body: reply.body, skip, end: end.min(self.end), coding }))
+        Ok(Some(BlobBody { body: DecodedBody { raw: reply.body, skip, coding }, end: end.min(self.end) }))
     }
 
     async fn read(&mut self, connection: &mut BlobBody) -> Result<Option<Bytes>, OriginError> {
-        let BlobBody { body, skip, end, coding } = connection;
+        let BlobBody { body, end } = connection;
         let patience = &mut self.route.patience;
         let (expected, received) = (self.end, self.position);
-        let host = body.host.name.clone();
-        loop {
-            let mut bytes = match decoded_chunk(body, coding.as_deref_mut(), patience).await {
-                _ if received == expected => return Ok(None),
-                Ok(Some(bytes)) => bytes,
-                Ok(None) => return Err(OriginError::Truncated { host, received, expected, source: None }),
-                Err(fault) => return Err(fault.at(&host, received, expected)),
-            };
-            patience.arrived();
-            let skipped = (*skip).min(bytes.len() as u64);
-            *skip -= skipped;
-            bytes.advance(usize::try_from(skipped).expect("not more than the length of a buffer"));
-            if bytes.is_empty() {
-                continue;
-            }
-            let left = *end - received;
-            if bytes.len() as u64 > left && *end < expected {
-                return Err(OriginError::Protocol { host, fault: ProtocolFault::ContentRange });
-            }
-            // What comes after the blob is no part of it; whether the blob is the right one its digest tells.
-            bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            self.position += bytes.len() as u64;
-            patience.advanced(bytes.len() as u64);
-            if self.position == expected {
-                body.shorten_idle(END_WAIT);
-            }
-            return Ok(Some(bytes));
+        if received == expected {
+            // The connection can be used again once the body has ended.
+            let _ = body.chunk(patience).await;
+            return Ok(None);
         }
+        let host = body.raw.host.name.clone();
+        let next = body.next(patience).await.map_err(|fault| fault.at(&host, received, expected))?;
+        let Some(mut bytes) = next else {
+            return Err(OriginError::Truncated { host, received, expected, source: None });
+        };
+        let left = *end - received;
+        if bytes.len() as u64 > left && *end < expected {
+            return Err(OriginError::Protocol { host, fault: ProtocolFault::ContentRange });
+        }
+        // What comes after the blob is no part of it; whether the blob is the right one its digest tells.
+        bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+        self.position += bytes.len() as u64;
+        patience.advanced(bytes.len() as u64);
+        if self.position == expected {
+            body.raw.shorten_idle(END_WAIT);
+        }
+        Ok(Some(bytes))
     }
 }
 
@@ -303,7 +294,7 @@ impl Response for BlobStream {
 
     fn first_range(&self) -> Option<(Arc<Host>, u64)> {
         let read = &self.0.protocol;
-        read.fork.and(Some((self.0.connection()?.body.host.clone(), read.end)))
+        read.fork.and(Some((self.0.connection()?.body.raw.host.clone(), read.end)))
     }
 
     fn fork(&self, Range { start, end }: Range<u64>, kind: Fork) -> Self {

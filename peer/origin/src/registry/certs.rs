@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use toml_edit::{DocumentMut, Item, Table, Value};
 use url::Url;
 
+use crate::registry::authorization::sensitive;
 use crate::registry::credentials::MAX_SETTINGS_BYTES;
 
 /// The directories that are read. No node has a thousandth of them.
@@ -229,12 +230,7 @@ fn headers(item: &Item) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in item.as_table_like().into_iter().flat_map(|table| table.iter()) {
         let Ok(name) = name.parse::<HeaderName>() else { continue };
-        for mut value in
-            strings(value).iter().filter_map(|text| HeaderValue::from_bytes(text.as_bytes()).ok())
-        {
-            value.set_sensitive(true);
-            headers.append(name.clone(), value);
-        }
+        headers.extend(strings(value).iter().filter_map(|text| Some((name.clone(), sensitive(text)?))));
     }
     headers
 }

@@ -42,8 +42,7 @@ impl Clients {
         let Some((certificate, key)) = host.client.first() else {
             return Ok(Listed { host, client: anonymous, without_identity: None });
         };
-        let client =
-            http_client(trust.with_identity(certificate, key)?.client_config()?, &timeouts, &self.proxies);
+        let client = http_client(trust.with_identity(certificate, key)?, &timeouts, &self.proxies);
         Ok(Listed { host, client, without_identity: Some(anonymous) })
     }
 }

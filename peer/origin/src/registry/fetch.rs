@@ -11,7 +11,7 @@ use url::Url;
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
 use crate::net::{Ask, DelegatedRequest, Delegates, Lane, Patience, Reply, Transport, Want, host_and_port};
-use crate::registry::authorization::Authorization;
+use crate::registry::authorization::{Authorization, sensitive};
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
 use crate::registry::grant::PullAccess;
@@ -308,6 +308,7 @@ impl Fetcher {
         patience: &mut Patience,
     ) -> Result<Reply, OriginError> {
         let asked = &target.endpoint.url(target.repository, ask.object);
+        let host = self.transport.hosts.get(&host_and_port(asked));
         let mut credentials = self.tokens.own_headers(target);
         if let Some(authorization) = authorization {
             credentials.insert(AUTHORIZATION, authorization.header.clone());
@@ -327,7 +328,8 @@ impl Fetcher {
             headers.extend(hop.previous.as_ref().and_then(referer).map(|referer| (REFERER, referer)));
             let (speaker, if_paused, client) =
                 (hop.speaker, target.endpoint.if_paused(), &target.endpoint.client);
-            let only_redirects = hop.url == *asked && self.has_storage_for_blobs(asked);
+            // If its last blob came from storage, a request is unlikely to occupy the registry for long.
+            let only_redirects = hop.url == *asked && host.has_storage_for_blobs.load(Ordering::Relaxed);
             let (lane, method) =
                 (ObjectAsk { want, ..ask }.lane(is_storage || only_redirects), want.method());
             let sent = Ask { speaker, if_paused, lane, method, headers, ..Ask::get(client, &hop.url) };
@@ -351,15 +353,9 @@ impl Fetcher {
         let policy = if matches!(ask.object, Object::Blob(_)) { Policy::Blob } else { Policy::Manifest };
         let reply = Hop::first(asked.clone()).follow(policy, &credentials, patience, send).await?;
         if policy == Policy::Blob && ask.want != Want::Head && reply.status.is_success() {
-            let host = self.transport.hosts.get(&host_and_port(asked));
             host.has_storage_for_blobs.store(self.transport.is_storage(asked, &reply.url), Ordering::Relaxed);
         }
         Ok(reply)
-    }
-
-    /// True if the last blob of this URL's host came from storage, so that a request is unlikely to occupy the registry for long.
-    fn has_storage_for_blobs(&self, url: &Url) -> bool {
-        self.transport.hosts.get(&host_and_port(url)).has_storage_for_blobs.load(Ordering::Relaxed)
     }
 }
 
@@ -420,7 +416,5 @@ async fn accept(
 fn referer(from: &Url) -> Option<HeaderValue> {
     let mut from = from.clone();
     from.set_fragment(None);
-    let mut value = HeaderValue::from_bytes(from.as_str().as_bytes()).ok()?;
-    value.set_sensitive(true);
-    Some(value)
+    sensitive(from.as_str())
 }

@@ -45,11 +45,8 @@ impl PullAccess {
 impl PullToken {
     /// None unless `header` is a bearer token. A password never is one.
     pub fn new(header: &str, life: Duration) -> Option<Self> {
-        let token = header.strip_prefix(SCHEME)?;
-        if token.is_empty() || header.len() > MAX_BYTES {
-            return None;
-        }
-        Some(Self(Authorization::new(sensitive(header)?, life.min(MAX_LIFE))))
+        let header = sensitive(header).filter(|header| is_bearer(header) && header.len() > SCHEME.len())?;
+        Some(Self(Authorization::new(header, life.min(MAX_LIFE))))
     }
 
     /// The token that a token service has issued for `credentials`. `None` if it contains them, in plain text or in base64.

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::ops::Range;
 use std::os::unix::ffi::OsStringExt;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -71,7 +72,7 @@ pub enum ListedKind {
 }
 
 pub(crate) struct TreeClient {
-    pub path: Box<dyn TreePath>,
+    pub path: Arc<dyn TreePath>,
     pub url: TreeUrl,
     pub patience: Patience,
     /// As in `FileAccess`.
@@ -114,8 +115,9 @@ impl TreeClient {
         listed.collect()
     }
 
-    pub fn read(self, version: FileVersion, missing: Range<u64>) -> Resumed<TreeRange> {
-        Resumed::new(TreeRange { client: self, version, missing })
+    pub fn read(&self, version: FileVersion, missing: Range<u64>) -> Resumed<TreeRange> {
+        let (path, url, patience) = (self.path.clone(), self.url.clone(), self.patience.renewed());
+        Resumed::new(TreeRange { client: Self { path, url, patience, ..*self }, version, missing })
     }
 
     pub fn stream(self, version: FileVersion, range: Range<u64>) -> BodyStream {

@@ -146,7 +146,8 @@ impl FileHead {
         let signature = FileRef::ignorable(answered.as_str(), &[]);
         let is_signed = !signature.is_empty();
         // Services add tokens of their own to an object store's signature, and its ETag identifies the bytes under any query.
-        let query = answered.query().filter(|_| !(is_signed && self.has_object_tag())).unwrap_or_default();
+        let is_object = is_signed && is_object_tag(text(&self.headers, ETAG));
+        let query = answered.query().filter(|_| !is_object).unwrap_or_default();
         let selects = |pair: &&str| {
             !pair.is_empty() && !signature.iter().any(|name| pair.split('=').next() == Some(name))
         };
@@ -271,10 +272,6 @@ impl FileHead {
             Some(path) => format!("{tag}{VIA}{:.16}", Sha256Digest::of_fields([path.clone()]).to_hex()),
             None => tag.to_owned(),
         }
-    }
-
-    fn has_object_tag(&self) -> bool {
-        is_object_tag(text(&self.headers, ETAG))
     }
 
     fn has_weak_tag(&self) -> bool {

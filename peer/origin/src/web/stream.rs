@@ -3,14 +3,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use d7y_types::{ByteRange, Expense, FileVersion};
 use futures_util::{StreamExt, TryFutureExt};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, Host, Patience, Want, is_signed};
-use crate::read::gunzip::{Gunzip, decoded_chunk};
+use crate::net::{Host, Patience, Want, is_signed};
+use crate::read::gunzip::{DecodedBody, Gunzip};
 use crate::read::ranged::{BodyStream, Fork, RangeUse, Ranged, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::web::client::{FileClient, FileReply};
@@ -48,10 +48,7 @@ enum IfIgnored {
 }
 
 pub(crate) struct Connected {
-    body: Body,
-    /// Bytes left before the position, from an origin that ignores ranges.
-    skip: u64,
-    coding: Option<Box<Gunzip>>,
+    body: DecodedBody,
     is_whole_object: bool,
 }
 
@@ -188,48 +185,36 @@ impl Protocol for WebRead {
             }
         }
         let is_whole_object = (reply.is_hub() || is_signed(reply.url().as_str())) && !reply.head.is_part();
-        Ok(Some(Connected { body: reply.body, skip, coding, is_whole_object }))
+        Ok(Some(Connected { body: DecodedBody { raw: reply.body, skip, coding }, is_whole_object }))
     }
 
     async fn read(&mut self, connection: &mut Connected) -> Result<Option<Bytes>, OriginError> {
-        let Connected { body, skip, coding, is_whole_object } = connection;
+        let Connected { body, is_whole_object } = connection;
         let (size, received) = (self.version.bytes, self.position);
         let expected = size.unwrap_or_default();
-        while !self.is_at_end() {
-            let mut bytes = match decoded_chunk(body, coding.as_deref_mut(), &mut self.patience).await {
-                Ok(Some(bytes)) => bytes,
-                Ok(None) if size.map_or(!self.is_open_ended, |size| size == received) => break,
-                // A proxy may end one response early. Two that end at the same byte state another length, as a Content-Length would.
-                Ok(None) if *is_whole_object && *skip == 0 && self.ended_at == Some(received) => {
-                    return Err(OriginError::Changed { host: self.host() });
-                }
-                Ok(None) => {
-                    self.ended_at = Some(received);
-                    return Err(OriginError::Truncated {
-                        host: self.host(),
-                        received,
-                        expected,
-                        source: None,
-                    });
-                }
-                Err(fault) => return Err(fault.at(&body.host.name, received, expected)),
-            };
-            self.patience.arrived();
-            let skipped = (*skip).min(bytes.len() as u64);
-            *skip -= skipped;
-            bytes.advance(skipped as usize);
-            if bytes.is_empty() {
-                continue;
-            }
-            if size.is_some_and(|size| received + bytes.len() as u64 > size) {
-                return Err(OriginError::TooLong { host: self.host(), expected });
-            }
-            self.patience.advanced(bytes.len() as u64);
-            bytes.truncate(self.end.and_then(|end| (end - received).try_into().ok()).unwrap_or(usize::MAX));
-            self.position += bytes.len() as u64;
-            return Ok(Some(bytes));
+        if self.is_at_end() {
+            return Ok(None);
         }
-        Ok(None)
+        let mut bytes = match body.next(&mut self.patience).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) if size.map_or(!self.is_open_ended, |size| size == received) => return Ok(None),
+            // A proxy may end one response early. Two that end at the same byte state another length, as a Content-Length would.
+            Ok(None) if *is_whole_object && body.skip == 0 && self.ended_at == Some(received) => {
+                return Err(OriginError::Changed { host: self.host() });
+            }
+            Ok(None) => {
+                self.ended_at = Some(received);
+                return Err(OriginError::Truncated { host: self.host(), received, expected, source: None });
+            }
+            Err(fault) => return Err(fault.at(&body.raw.host.name, received, expected)),
+        };
+        if size.is_some_and(|size| received + bytes.len() as u64 > size) {
+            return Err(OriginError::TooLong { host: self.host(), expected });
+        }
+        self.patience.advanced(bytes.len() as u64);
+        bytes.truncate(self.end.and_then(|end| (end - received).try_into().ok()).unwrap_or(usize::MAX));
+        self.position += bytes.len() as u64;
+        Ok(Some(bytes))
     }
 }
 
@@ -258,7 +243,7 @@ impl Response for Resumed<WebRead> {
     }
 
     fn first_range(&self) -> Option<(Arc<Host>, u64)> {
-        Some((self.connection()?.body.host.clone(), self.protocol.end?))
+        Some((self.connection()?.body.raw.host.clone(), self.protocol.end?))
     }
 
     fn fork(&self, range: Range<u64>, kind: Fork) -> Self {
