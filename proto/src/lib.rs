@@ -23,6 +23,14 @@ mod d7y {
         /// Snapshotter and peer on one node: `protos/local.proto`.
         pub mod v1 {
             tonic::include_proto!("d7y.local.v1");
+
+            impl DiskStatus {
+                /// True while the disk is a second behind, or has filled half of a smaller buffer.
+                pub fn is_behind(&self) -> bool {
+                    let rate = self.write_bytes_per_second;
+                    rate > 0 && self.buffered_bytes > rate.min(self.buffer_limit_bytes / 2)
+                }
+            }
         }
     }
     pub mod manager {

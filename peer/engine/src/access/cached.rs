@@ -5,6 +5,11 @@
 //! checks that this source has the bytes. That holds if they came from there, or if the source has returned some of them since.
 //! Public content needs no check.
 //!
+//! For a blob from another repository, the source returns its first byte, and another registry also two pieces. For a file from the same
+//! storage path with another signature, it returns the first byte. For any other file, it returns two or three pieces, which must not be
+//! all zeros. A proof is stored beside the copy, with four exceptions that last until the peer restarts: another registry, a signed URL
+//! outside a hub, a file of up to 64 KiB, and a copy that was still arriving.
+//!
 //! `proofs` applies the rule to image layers, whose proofs also expire.
 
 use std::sync::Arc;

@@ -11,7 +11,7 @@ mod trace;
 mod view;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -67,19 +67,22 @@ enum Command {
     Check(Viewed),
     /// Push an index of each layer of an image, so that even its first start does not wait for the whole download.
     /// The image is unchanged. Saves one layer at a time in $TMPDIR
-    Index {
-        #[command(flatten)]
-        image: Named,
-        /// File with the signing key (64 hex digits): the cluster's key, or one whose public key is in the seeds' indexTrust.publicKeys
-        #[arg(long, value_name = "PATH", default_value = "/etc/d7y/index.key")]
-        key: PathBuf,
-        /// Replace existing indexes
-        #[arg(long)]
-        force: bool,
-        /// Add the access trace that d7y has recorded while the image ran on this host. A first start then prefetches those reads
-        #[arg(long)]
-        trace: bool,
-    },
+    Index(IndexArgs),
+}
+
+#[derive(clap::Args, Debug)]
+struct IndexArgs {
+    #[command(flatten)]
+    image: Named,
+    /// File with the signing key (64 hex digits): the cluster's key, or one whose public key is in the seeds' indexTrust.publicKeys
+    #[arg(long, value_name = "PATH", default_value = "/etc/d7y/index.key")]
+    key: PathBuf,
+    /// Replace existing indexes
+    #[arg(long)]
+    force: bool,
+    /// Add the access trace that d7y has recorded while the image ran on this host. A first start then prefetches those reads
+    #[arg(long)]
+    trace: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -111,7 +114,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Command::Inspect { image, output } => view::inspect(&image.open()?, *output),
         Command::Tree(image) => view::tree(&image.open()?),
         Command::Check(image) => Ok(view::check(&image.open()?)),
-        Command::Index { image, key, force, trace } => index(image, key, *force, *trace),
+        Command::Index(args) => index(args),
     };
     let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
     done.or_else(
@@ -126,7 +129,8 @@ fn convert(named: &Named, target: &ImageName, format: TargetFormat) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-fn index(named: &Named, key: &Path, replaces: bool, adds_trace: bool) -> Result<ExitCode> {
+fn index(args: &IndexArgs) -> Result<ExitCode> {
+    let (named, key, replaces) = (&args.image, &args.key, args.force);
     let no_key = || {
         format!(
             "cannot read a signing key from {}; pass one with --key (generate it with `openssl rand -hex 32`)",
@@ -136,7 +140,7 @@ fn index(named: &Named, key: &Path, replaces: bool, adds_trace: bool) -> Result<
     let signer =
         IndexSigner::from_hex(&std::fs::read_to_string(key).with_context(no_key)?).with_context(no_key)?;
     let (registry, image) = named.open_to_push(UPLOAD)?;
-    let trace = adds_trace.then(|| registry.runtime.block_on(trace::recorded(&named.peer, image.manifest)));
+    let trace = args.trace.then(|| registry.runtime.block_on(trace::recorded(&named.peer, image.manifest)));
     let (trace, publication) =
         (trace.transpose()?, Publication { registry: &registry, signer: &signer, replaces });
     let publish = |layer: &_| publication.publish(layer, trace.as_ref().map(|it| trace::of_layer(it, layer)));

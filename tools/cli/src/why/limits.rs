@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use d7y_command::table::{amount, short};
-use d7y_peer::status::DiskView;
 use d7y_peer_client::{LocalClient, digest_from_wire};
 use d7y_proto::local::{DiskStatus, LayerStatus};
 use d7y_snapshotter::report::images::ImageView;
@@ -52,7 +51,7 @@ fn missing_bytes(layer: &LayerStatus) -> u64 {
 
 fn sentence(disk: &DiskStatus, missing_bytes: u64) -> Option<String> {
     let rate = disk.write_bytes_per_second;
-    (DiskView::from(*disk).is_behind() && missing_bytes > 0).then(|| {
+    (disk.is_behind() && missing_bytes > 0).then(|| {
         format!(
             "The rest of the image, about {}, waits for this node's disk, which needs {} s for it at {}/s.\n",
             amount(missing_bytes),

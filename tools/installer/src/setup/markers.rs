@@ -1,7 +1,7 @@
 //! Keeps a rollback from restoring a program that can no longer open its data.
 //!
 //! A new peer or snapshotter raises the `format` marker of its directory, and the earlier release then refuses to start. Lowering the
-//! marker is safe only under conditions that setup cannot check (`docs/how-to/upgrade.md`), so such a daemon keeps its new files.
+//! marker is safe only if no container reads data of the newer format, which setup cannot check, so such a daemon keeps its new files.
 
 use std::fs;
 use std::path::PathBuf;
