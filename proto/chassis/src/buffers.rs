@@ -21,6 +21,8 @@ const MAX_POOLED_BYTES: usize = 2 << 20;
 static POOL: Mutex<Pool> = Mutex::new(Pool::new());
 
 /// A buffer that may still contain bytes of an earlier use. Overwrite or truncate all of it before it is read.
+#[derive(derive_more::Debug)]
+#[debug("Buffer of {} bytes", self.len)]
 pub struct Buffer {
     memory: Vec<u8>,
     len: usize,
@@ -86,12 +88,6 @@ impl DerefMut for Buffer {
 impl AsRef<[u8]> for Buffer {
     fn as_ref(&self) -> &[u8] {
         self
-    }
-}
-
-impl std::fmt::Debug for Buffer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Buffer of {} bytes", self.len)
     }
 }
 

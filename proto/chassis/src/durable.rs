@@ -8,12 +8,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Who may read a file besides its owner.
+/// Who may read a file besides its owner. The values are the file's mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readers {
-    All,
+    All = 0o644,
     /// A secret.
-    None,
+    None = 0o600,
 }
 
 /// Puts `bytes` in the place of the file: written aside, synced, renamed, the directory synced. Blocks for as long as the
@@ -25,17 +25,13 @@ pub fn replace(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mode = match readers {
-        Readers::All => 0o644,
-        Readers::None => 0o600,
-    };
-    let written =
-        OpenOptions::new().write(true).create_new(true).mode(mode).open(&aside).and_then(|mut file| {
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&aside, path)?;
-            sync_directory_of(path)
-        });
+    let created = OpenOptions::new().write(true).create_new(true).mode(readers as u32).open(&aside);
+    let written = created.and_then(|mut file| {
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&aside, path)?;
+        sync_directory_of(path)
+    });
     written.inspect_err(|_| drop(fs::remove_file(&aside)))
 }
 

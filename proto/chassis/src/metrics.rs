@@ -162,6 +162,8 @@ impl Registry {
 }
 
 /// A gauge that is looked up at each scrape. A `bool` is 0 or 1.
+#[derive(derive_more::Debug)]
+#[debug("Sampled")]
 pub struct Sampled<F>(pub F);
 
 impl<T: Into<i64>, F: Fn() -> T> EncodeMetric for Sampled<F> {
@@ -172,12 +174,6 @@ impl<T: Into<i64>, F: Fn() -> T> EncodeMetric for Sampled<F> {
 
     fn metric_type(&self) -> MetricType {
         MetricType::Gauge
-    }
-}
-
-impl<F> Debug for Sampled<F> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Sampled")
     }
 }
 

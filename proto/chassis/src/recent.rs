@@ -34,14 +34,6 @@ impl Recent {
     pub fn all(&self) -> Vec<RecentEvent> {
         self.0.lock().iter().cloned().collect()
     }
-
-    fn keep(&self, event: RecentEvent) {
-        let mut events = self.0.lock();
-        if events.len() == MAX_EVENTS {
-            events.pop_front();
-        }
-        events.push_back(event);
-    }
 }
 
 impl<S: Subscriber> Layer<S> for Recent {
@@ -55,11 +47,12 @@ impl<S: Subscriber> Layer<S> for Recent {
         let mut message = text.message + &text.fields;
         message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.keep(RecentEvent {
-            unix_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
-            level: level.to_string(),
-            message,
-        });
+        let unix_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+        let mut events = self.0.lock();
+        if events.len() == MAX_EVENTS {
+            events.pop_front();
+        }
+        events.push_back(RecentEvent { unix_ms, level: level.to_string(), message });
     }
 }
 

@@ -33,10 +33,10 @@ impl Default for ShutdownConfig {
 }
 
 /// The handle that all parts of a daemon share; clones are the same handle.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Shutdown(Arc<State>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     config: ShutdownConfig,
     closing: CancellationToken,
@@ -67,13 +67,7 @@ pub struct Stop {
 
 impl Shutdown {
     pub fn new(config: ShutdownConfig) -> Self {
-        Self(Arc::new(State {
-            config,
-            closing: CancellationToken::new(),
-            stopping: CancellationToken::new(),
-            in_flight: TaskTracker::new(),
-            reason: OnceLock::new(),
-        }))
+        Self(Arc::new(State { config, ..State::default() }))
     }
 
     /// Starts the stop; only the first reason counts.
@@ -163,11 +157,5 @@ impl Shutdown {
                 shutdown.begin(name);
             }
         })
-    }
-}
-
-impl Default for Shutdown {
-    fn default() -> Self {
-        Self::new(ShutdownConfig::default())
     }
 }

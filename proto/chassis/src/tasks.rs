@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -49,9 +48,11 @@ pub enum TaskFailure {
 }
 
 /// Spawns and awaits a daemon's tasks; clones are the same set.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Tasks({:?})", self.0.running.lock().values())]
 pub struct Tasks(Arc<State>);
 
+#[derive(Default)]
 struct State {
     shutdown: Shutdown,
     tracker: TaskTracker,
@@ -74,15 +75,7 @@ pub fn until(token: CancellationToken, work: impl Future<Output = ()>) -> impl F
 
 impl Tasks {
     pub fn new(shutdown: Shutdown) -> Self {
-        Self(Arc::new(State {
-            shutdown,
-            tracker: TaskTracker::new(),
-            abort: CancellationToken::new(),
-            next_id: AtomicU64::new(0),
-            running: Mutex::default(),
-            failure: Mutex::default(),
-            flushes: Mutex::default(),
-        }))
+        Self(Arc::new(State { shutdown, ..State::default() }))
     }
 
     pub fn shutdown(&self) -> &Shutdown {
@@ -183,12 +176,6 @@ impl State {
         };
         self.failure.lock().get_or_insert(failure);
         self.shutdown.begin(format!("task {name} ended"));
-    }
-}
-
-impl fmt::Debug for Tasks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Tasks").field(&self.0.running.lock().values()).finish()
     }
 }
 

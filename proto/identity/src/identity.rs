@@ -1,6 +1,5 @@
 mod issued;
 
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,14 +21,15 @@ use crate::membership::Membership;
 use crate::secret::ClusterSecret;
 use crate::socket::Socket;
 use crate::standing::{Revocable, Standing};
-use crate::stream::{Stream, explained, revoked};
+use crate::stream::{Stream, explained};
 use issued::State;
 
 /// The first byte of whoever speaks TLS (RFC 8446, 5.1: handshake). No other protocol here begins with it.
 const TLS_HANDSHAKE: u8 = 22;
 
 /// Who this daemon is, and whom it believes. Cheap to clone.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Identity({:?})", self.0.name)]
 pub struct Identity(Arc<Inner>);
 
 #[derive(Default)]
@@ -267,9 +267,7 @@ impl Identity {
         let chain = stream.get_ref().1.peer_certificates();
         let holder = Holder::of(chain.and_then(<[_]>::first).ok_or(io::ErrorKind::PermissionDenied)?);
         let mut other = holder.key.map(|key| Revocable::new(key, self.0.standing.clone()));
-        if other.as_mut().is_some_and(Revocable::is_revoked) {
-            return Err(revoked());
-        }
+        other.as_mut().map_or(Ok(()), Revocable::check)?;
         Ok((Stream::tls(stream, other), holder))
     }
 }
@@ -282,12 +280,6 @@ fn recall(proof: &Proof, config: &ClusterConfig, standing: &Standing) -> Option<
     standing.set_time(if as_of_ms > 0 { as_of_ms } else { joined_ms });
     standing.set_revoked(revoked);
     membership
-}
-
-impl fmt::Debug for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Identity").field(&self.0.name).finish()
-    }
 }
 
 pub(crate) async fn speaks_tls(socket: &TcpStream) -> io::Result<bool> {

@@ -4,7 +4,6 @@
 //! [`Application`], signed with its key over this connection's exporter value (RFC 8446, 7.5), and gets one answer. Each is a length
 //! of 4 bytes, big-endian, and that much JSON: at most 4 KiB, and 64 KiB.
 
-use std::fmt;
 use std::io;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -38,7 +37,8 @@ const TOKEN_PREFIX: &str = "d7yj_";
 const SERVICE_ACCOUNT_PREFIX: &str = "kubernetes:";
 
 /// A join token: the authority by which the host knows its manager, and a secret by which the manager knows the host.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("JoinToken")]
 pub struct JoinToken {
     authority: PublicKey,
     secret: [u8; 16],
@@ -117,12 +117,6 @@ impl FromStr for JoinToken {
         parsed().ok_or(
             "a join token is d7yj_ followed by 96 hex digits; create one with `d7y cluster join-token`",
         )
-    }
-}
-
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JoinToken")
     }
 }
 

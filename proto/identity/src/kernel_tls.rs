@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::standing::Revocable;
-use crate::stream::{Tls, revoked};
+use crate::stream::Tls;
 
 /// A connection that the kernel encrypts. Like [`Tls`], it fails once the other side is revoked.
 #[derive(Debug)]
@@ -65,10 +65,8 @@ impl KernelTls {
     }
 
     fn open(&mut self) -> io::Result<Pin<&mut TcpStream>> {
-        match self.other.as_mut().is_some_and(Revocable::is_revoked) {
-            true => Err(revoked()),
-            false => Ok(Pin::new(&mut self.socket)),
-        }
+        self.other.as_mut().map_or(Ok(()), Revocable::check)?;
+        Ok(Pin::new(&mut self.socket))
     }
 }
 

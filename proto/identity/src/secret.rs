@@ -1,4 +1,3 @@
-use std::fmt;
 use std::time::Duration;
 
 use rcgen::{
@@ -18,7 +17,8 @@ const GOSSIP: &[u8] = b"d7y gossip 1";
 const LAST_DATE: Duration = Duration::from_secs(253_402_300_799);
 
 /// What the authority of a cluster is made of: 32 bytes, written as 64 hex digits.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("ClusterSecret")]
 pub struct ClusterSecret([u8; 32]);
 
 impl ClusterSecret {
@@ -123,12 +123,6 @@ fn member(components: &[Component]) -> Result<CertificateParams, rcgen::Error> {
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     Ok(params)
-}
-
-impl fmt::Debug for ClusterSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterSecret")
-    }
 }
 
 fn name(text: &str) -> DistinguishedName {

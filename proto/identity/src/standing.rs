@@ -4,6 +4,7 @@
 //! renew, and so nobody expires; and one clock that jumps ahead shuts nobody out.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -95,12 +96,13 @@ impl Revocable {
         Self { key, standing, good_at: 0 }
     }
 
-    pub fn is_revoked(&mut self) -> bool {
+    /// Fails once the other side is revoked.
+    pub fn check(&mut self) -> io::Result<()> {
         let changes = self.standing.changes.load(Ordering::Acquire);
         if changes != self.good_at && self.standing.revoked.read().keys.contains(&self.key) {
-            return true;
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "its host has been revoked"));
         }
         self.good_at = changes;
-        false
+        Ok(())
     }
 }

@@ -57,10 +57,8 @@ impl Stream {
 
 impl Tls {
     fn open(&mut self) -> io::Result<Pin<&mut TlsStream<Socket>>> {
-        match self.other.as_mut().is_some_and(Revocable::is_revoked) {
-            true => Err(revoked()),
-            false => Ok(Pin::new(&mut self.stream)),
-        }
+        self.other.as_mut().map_or(Ok(()), Revocable::check)?;
+        Ok(Pin::new(&mut self.stream))
     }
 }
 
@@ -109,10 +107,6 @@ impl AsyncWrite for Stream {
             Self::Tls(tls) => Pin::new(&mut tls.stream).poll_shutdown(cx),
         }
     }
-}
-
-pub(crate) fn revoked() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, "its host has been revoked")
 }
 
 const UNENCRYPTED: &str =

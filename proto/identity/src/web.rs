@@ -139,10 +139,7 @@ where
         }
         connected => connected,
     };
-    match connected {
-        Ok(stream) => Ok(Stream::tls(stream, None)),
-        Err(error) => Err(explained(error)),
-    }
+    Ok(Stream::tls(connected.map_err(explained)?, None))
 }
 
 /// `PermissionDenied` for a certificate that is not believed, `InvalidData` where no TLS is spoken.

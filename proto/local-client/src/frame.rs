@@ -1,3 +1,4 @@
+use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -34,28 +35,27 @@ pub(crate) struct Frame {
     pub descriptor: Option<OwnedFd>,
 }
 
-pub(crate) struct Header {
-    pub message_bytes: usize,
-    pub id: u64,
-    pub has_descriptor: bool,
-}
-
-impl Header {
-    /// Takes the header off the buffer, or nothing while it is incomplete.
-    pub fn take(buffer: &mut BytesMut) -> Result<Option<Self>, FrameError> {
-        if buffer.len() < HEADER_BYTES {
-            return Ok(None);
-        }
-        let length = buffer.get_u32_le();
+impl Frame {
+    /// Takes a frame off the buffer, and its descriptor off the queue. Takes nothing while the frame is incomplete.
+    pub fn take(
+        buffer: &mut BytesMut,
+        descriptors: &mut VecDeque<OwnedFd>,
+    ) -> Result<Option<Self>, FrameError> {
+        let Some(mut header) = buffer.get(..HEADER_BYTES) else { return Ok(None) };
+        let (length, id) = (header.get_u32_le(), header.get_u64_le());
         let message_bytes = (length & !DESCRIPTOR_FLAG) as usize;
         if message_bytes > MAX_FRAME_BYTES {
             return Err(FrameError::TooLarge(message_bytes));
         }
-        Ok(Some(Self {
-            message_bytes,
-            id: buffer.get_u64_le(),
-            has_descriptor: length & DESCRIPTOR_FLAG != 0,
-        }))
+        if buffer.len() < HEADER_BYTES + message_bytes {
+            return Ok(None);
+        }
+        let descriptor = match length & DESCRIPTOR_FLAG {
+            0 => None,
+            _ => Some(descriptors.pop_front().ok_or(FrameError::Descriptors)?),
+        };
+        buffer.advance(HEADER_BYTES);
+        Ok(Some(Self { id, message: buffer.split_to(message_bytes).freeze(), descriptor }))
     }
 }
 

@@ -11,7 +11,7 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use crate::frame::{Frame, FrameError, Header, header};
+use crate::frame::{Frame, FrameError, header};
 
 const READ_BYTES: usize = 64 << 10;
 /// Descriptors one `recvmsg` may bring: each message carries one, the kernel never merges two such messages.
@@ -24,7 +24,6 @@ pub(crate) struct FrameReader<'a> {
     stream: &'a UnixStream,
     buffer: BytesMut,
     scratch: Box<[u8]>,
-    header: Option<Header>,
     descriptors: VecDeque<OwnedFd>,
 }
 
@@ -34,7 +33,6 @@ impl<'a> FrameReader<'a> {
             stream,
             buffer: BytesMut::new(),
             scratch: vec![0; READ_BYTES].into(),
-            header: None,
             descriptors: VecDeque::new(),
         }
     }
@@ -42,7 +40,7 @@ impl<'a> FrameReader<'a> {
     /// The next frame, or nothing after a clean end of the stream.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         loop {
-            if let Some(frame) = self.cut()? {
+            if let Some(frame) = Frame::take(&mut self.buffer, &mut self.descriptors)? {
                 return Ok(Some(frame));
             }
             let (stream, scratch) = (self.stream, &mut self.scratch);
@@ -52,28 +50,11 @@ impl<'a> FrameReader<'a> {
                 return Err(FrameError::Descriptors);
             }
             match bytes {
-                0 if self.buffer.is_empty() && self.header.is_none() => return Ok(None),
+                0 if self.buffer.is_empty() => return Ok(None),
                 0 => return Err(FrameError::CutShort),
                 bytes => self.buffer.extend_from_slice(&self.scratch[..bytes]),
             }
         }
-    }
-
-    fn cut(&mut self) -> Result<Option<Frame>, FrameError> {
-        if self.header.is_none() {
-            self.header = Header::take(&mut self.buffer)?;
-        }
-        let Some(Header { message_bytes, id, has_descriptor }) =
-            self.header.take_if(|header| self.buffer.len() >= header.message_bytes)
-        else {
-            return Ok(None);
-        };
-        let message = self.buffer.split_to(message_bytes).freeze();
-        let descriptor = match has_descriptor {
-            true => Some(self.descriptors.pop_front().ok_or(FrameError::Descriptors)?),
-            false => None,
-        };
-        Ok(Some(Frame { id, message, descriptor }))
     }
 }
 

@@ -1,7 +1,7 @@
 use std::error::Error;
 
 /// Why content could not be had. The numbers travel between peers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum_macros::FromRepr)]
 #[repr(u32)]
 pub enum FailureCode {
     Internal = 1,
@@ -26,22 +26,9 @@ pub enum FailureCode {
 }
 
 impl FailureCode {
-    const ALL: [Self; 10] = [
-        Self::Internal,
-        Self::Unauthorized,
-        Self::NotFound,
-        Self::Misnamed,
-        Self::Unavailable,
-        Self::Untrusted,
-        Self::BadReply,
-        Self::NotTaken,
-        Self::Changed,
-        Self::NotHeld,
-    ];
-
     /// What a newer peer says and this one does not know is `Internal`.
     pub fn from_number(number: u32) -> Self {
-        Self::ALL.into_iter().find(|code| *code as u32 == number).unwrap_or(Self::Internal)
+        Self::from_repr(number).unwrap_or(Self::Internal)
     }
 
     /// Whether it is said of the content itself: then it tells more than that somebody could not be asked.
@@ -89,8 +76,8 @@ mod tests {
 
     #[test]
     fn codes_survive_the_wire_and_unknown_ones_are_internal() {
-        for code in FailureCode::ALL {
-            assert_eq!(FailureCode::from_number(code as u32), code);
+        for number in 1..=10 {
+            assert_eq!(FailureCode::from_number(number) as u32, number);
         }
         assert_eq!(FailureCode::from_number(99), FailureCode::Internal);
     }

@@ -1,5 +1,3 @@
-use std::fmt;
-
 use crate::Sha256Digest;
 
 /// A layer as one builder cut it up. Two honest builders may cut the same layer differently: the number of a chunk and
@@ -11,11 +9,6 @@ pub struct PackId {
 }
 
 /// The BLAKE3 hash of all chunk records of an index, in order.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[debug("blake3:{}", hex::encode(self.0))]
 pub struct TableHash(pub [u8; 32]);
-
-impl fmt::Debug for TableHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "blake3:{}", hex::encode(self.0))
-    }
-}

@@ -1,7 +1,6 @@
-use std::fmt;
-
 /// One thing that is wrong with a configuration.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{place}: {problem}")]
 pub struct Fault {
     /// The key (`server.listen`), environment variable or flag that is at fault.
     pub place: String,
@@ -18,12 +17,6 @@ impl Fault {
     pub fn within(mut self, outer: &str) -> Self {
         self.place = format!("{outer}.{}", self.place);
         self
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.problem)
     }
 }
 

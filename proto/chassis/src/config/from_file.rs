@@ -10,7 +10,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::fault::Fault;
-use super::tree::{Place, Tree};
+use super::tree::{Tree, position};
 use super::values::MASK;
 
 const KEY: &str = "fromFile";
@@ -25,7 +25,7 @@ pub(super) fn expand(tree: &mut Tree, config: &Path) -> Vec<Fault> {
         && let [(key, path)] = entries.as_slice()
         && key.value == KEY
     {
-        let place = format!("{} {}: {KEY}", config.display(), Place::from(key.referenced));
+        let place = format!("{}: {KEY}", position(config, key.referenced));
         let (text, faults) = match read(&path.value) {
             Ok(text) => (text, Vec::new()),
             Err(problem) => (MASK.to_owned(), vec![Fault::new(place, problem)]),

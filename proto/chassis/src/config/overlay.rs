@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use serde_saphyr::Location;
 
-use super::tree::{Place, Tree};
+use super::tree::{Tree, position};
 use super::{ConfigError, Fault, Managed};
 use crate::daemon::DaemonName;
 
@@ -32,7 +33,7 @@ pub(super) enum Given<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
     Manager,
-    File(PathBuf, Place),
+    File(PathBuf, Location),
     Environment(String),
     Flag(String),
 }
@@ -62,7 +63,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Manager => f.write_str("manager"),
-            Self::File(path, place) => write!(f, "{} {place}", path.display()),
+            Self::File(path, at) => f.write_str(&position(path, *at)),
             Self::Environment(name) => write!(f, "environment variable {name}"),
             Self::Flag(flag) => write!(f, "flag {flag}"),
         }
@@ -86,9 +87,7 @@ impl Origins {
         let path: Vec<_> = fault.place.split('.').map(str::to_owned).collect();
         let below = || self.sources.iter().find(|(set, _)| set.starts_with(&path)).map(|(_, source)| source);
         match self.of(&path).or_else(below) {
-            Some(Source::File(file, place)) => {
-                Fault::new(format!("{} {place}: {}", file.display(), fault.place), fault.problem)
-            }
+            Some(file @ Source::File(..)) => Fault::new(format!("{file}: {}", fault.place), fault.problem),
             Some(source) => Fault::new(format!("{} ({source})", fault.place), fault.problem),
             None => fault,
         }
@@ -122,7 +121,7 @@ pub(super) fn from_file<'a>(file: &Path, tree: &'a Tree, section: &[String]) -> 
     let mut overrides = Vec::new();
     for (key, inner) in entries {
         let path = [section, std::slice::from_ref(&key.value)].concat();
-        let source = Source::File(file.to_owned(), key.referenced.into());
+        let source = Source::File(file.to_owned(), key.referenced);
         match &inner.value {
             Tree::Map(keys) if !keys.is_empty() => overrides.extend(from_file(file, &inner.value, &path)),
             whole => overrides.push(Override { path, given: Given::Yaml(whole), source }),

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::Fault;
 use super::overlay::camel_case;
+use super::{Fault, flat};
 use crate::daemon::DaemonName;
 
 /// The variables without those that differ from a key's only in their underscores, and a fault for each of these.
@@ -16,8 +16,8 @@ pub(super) fn sort_out(
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> (Vec<(String, String)>, Vec<Fault>) {
     let prefix = name.environment_prefix();
-    let mut known = Vec::new();
-    collect(&prefix, defaults, &mut known);
+    let variable_of = |key: &String| format!("{prefix}{}", upper_snake_case(key).replace('.', "__"));
+    let known: Vec<_> = flat(defaults).keys().map(variable_of).collect();
     let (mut kept, mut faults) = (Vec::new(), Vec::new());
     for (variable, value) in variables {
         match meant(&variable, &prefix, &known) {
@@ -56,18 +56,6 @@ fn canonical(prefix: &str, path: &str) -> String {
 
 fn squashed(variable: &str) -> String {
     variable.chars().filter(|c| *c != '_').map(|c| c.to_ascii_uppercase()).collect()
-}
-
-/// The variables of all keys that have a value of their own.
-fn collect(at: &str, value: &Value, known: &mut Vec<String>) {
-    let Value::Object(entries) = value else { return };
-    for (key, inner) in entries {
-        let variable = format!("{at}{}", upper_snake_case(key));
-        match inner {
-            Value::Object(_) => collect(&format!("{variable}__"), inner, known),
-            _ => known.push(variable),
-        }
-    }
 }
 
 /// `maxBytes` is `MAX_BYTES`.

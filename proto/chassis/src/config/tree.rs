@@ -1,28 +1,14 @@
 //! A YAML file as values that know where they stand.
 
 use std::fmt;
+use std::path::Path;
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use serde_saphyr::{Location, Spanned};
 
-/// A place in the file, both from 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
-    pub line: u64,
-    pub column: u64,
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}, column {}", self.line, self.column)
-    }
-}
-
-impl From<Location> for Place {
-    fn from(location: Location) -> Self {
-        Self { line: location.line(), column: location.column() }
-    }
+pub(super) fn position(file: &Path, at: Location) -> String {
+    format!("{} line {}, column {}", file.display(), at.line(), at.column())
 }
 
 #[derive(Debug)]
@@ -45,10 +31,10 @@ impl Tree {
     }
 
     /// Where the fault is in a refused list: the key without which, or else the item with which it is refused.
-    pub fn blame(&self, refused: &dyn Fn(Value) -> bool) -> Option<Place> {
+    pub fn blame(&self, refused: &dyn Fn(Value) -> bool) -> Option<Location> {
         let Self::List(items) = self else { return None };
         let item = items.iter().find(|item| refused(Value::Array(vec![item.value.value()])))?;
-        let Self::Map(entries) = &item.value else { return Some(item.referenced.into()) };
+        let Self::Map(entries) = &item.value else { return Some(item.referenced) };
         let Value::Object(whole) = item.value.value() else { return None };
         let mended_without = |key: &str| {
             let mut rest = whole.clone();
@@ -56,7 +42,7 @@ impl Tree {
             !refused(Value::Array(vec![Value::Object(rest)]))
         };
         let key = entries.iter().find(|(key, _)| mended_without(&key.value)).map(|(key, _)| key.referenced);
-        Some(key.unwrap_or(item.referenced).into())
+        Some(key.unwrap_or(item.referenced))
     }
 }
 

@@ -79,11 +79,9 @@ impl Exporter {
     }
 
     async fn gather(&mut self) {
-        while self.batch.is_empty() {
-            if self.spans.recv_many(&mut self.batch, BATCH).await == 0 {
-                // Nobody writes spans any more.
-                return std::future::pending().await;
-            }
+        if self.batch.is_empty() && self.spans.recv_many(&mut self.batch, BATCH).await == 0 {
+            // Nobody writes spans any more.
+            return std::future::pending().await;
         }
         let _ = tokio::time::timeout(LINGER, self.fill()).await;
     }
