@@ -145,12 +145,8 @@ impl Checkpoints {
         Ok(skippable_frame(SKIPPABLE, &zstd::bulk::compress(&plain, 9)?))
     }
 
-    /// Those behind a zstd frame; none where there are none, or malformed ones.
-    pub(crate) fn behind(frames: &[u8]) -> Self {
-        Self::find(frames).unwrap_or_default()
-    }
-
-    fn find(frames: &[u8]) -> Option<Self> {
+    /// Those behind a zstd frame; `None` where there are none, or malformed ones.
+    pub(crate) fn behind(frames: &[u8]) -> Option<Self> {
         let plain = zstd::bulk::decompress(skippable(frames, SKIPPABLE)?, MOST_BYTES).ok()?;
         let (mut rest, mut all) = (&*plain, Vec::<Checkpoint>::new());
         while !rest.is_empty() {

@@ -2,6 +2,8 @@
 
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash};
 
+use crate::fields::{Fields, record};
+
 /// Size of a chunk's record, in bytes.
 pub const CHUNK_RECORD_BYTES: usize = 40;
 const FRAME_MASK: u32 = (1 << 30) - 1;
@@ -41,25 +43,20 @@ impl Chunk {
 
     /// The chunk's record in an index, which is also how it is announced while its layer is still being read.
     pub fn encode(&self) -> [u8; CHUNK_RECORD_BYTES] {
-        let mut out = [0; CHUNK_RECORD_BYTES];
-        out[..4].copy_from_slice(&self.blocks.to_le_bytes());
-        out[4..8].copy_from_slice(&((self.codec as u32) << 30 | self.frame_bytes).to_le_bytes());
-        out[8..].copy_from_slice(&self.hash.0);
-        out
+        let packed = (self.codec as u32) << 30 | self.frame_bytes;
+        record(&[(0, &self.blocks.to_le_bytes()), (4, &packed.to_le_bytes()), (8, &self.hash.0)])
     }
 
     /// The chunk that follows `previous` in its layer. `None` when the record is malformed.
     pub fn decode(record: &[u8; CHUNK_RECORD_BYTES], previous: Option<&Chunk>) -> Option<Self> {
-        let (words, _) = record.as_chunks::<4>();
-        let (blocks, packed) = (u32::from_le_bytes(words[0]), u32::from_le_bytes(words[1]));
+        let fields = Fields(record);
+        let (blocks, packed, hash) = (fields.u32(0), fields.u32(4), ChunkHash(fields.array(8)));
         let codec = match packed >> 30 {
             0 => Codec::Zero,
             1 => Codec::Raw,
             2 => Codec::Zstd,
             _ => Codec::Span,
         };
-        let mut hash = ChunkHash([0; 32]);
-        hash.0.copy_from_slice(&record[8..]);
         let device_block = previous.map_or(Some(0), |c| c.device_block.checked_add(c.blocks))?;
         device_block.checked_add(blocks)?;
         let pack_offset = previous.map_or(0, |c| c.pack_offset + u64::from(c.frame_bytes));

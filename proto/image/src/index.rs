@@ -82,17 +82,15 @@ pub enum IndexError {
 impl LayerIndex {
     /// Of chunks and a bootstrap alone.
     pub fn new(layer: Sha256Digest, diff_id: Sha256Digest, chunks: Vec<Chunk>, bootstrap: Vec<u8>) -> Self {
-        let (implied, padding) = (Vec::new(), 0);
-        let (samples, checkpoints) = (Samples::default(), Checkpoints::default());
         Self {
             layer,
             diff_id,
             chunks,
-            implied,
+            implied: Vec::new(),
             bootstrap,
-            padding,
-            samples,
-            checkpoints,
+            padding: 0,
+            samples: Samples::default(),
+            checkpoints: Checkpoints::default(),
             spans: Spans::default(),
             trace: LayerTrace::default(),
         }
@@ -173,12 +171,12 @@ impl LayerIndex {
 
     /// The samples in a sealed index, without the rest of it; none where it is malformed.
     pub fn samples_in(sealed: &[u8]) -> Samples {
-        stored_in(sealed).map(Samples::behind).unwrap_or_default()
+        stored_in(sealed).and_then(Samples::behind).unwrap_or_default()
     }
 
     /// The same for checkpoints.
     pub fn checkpoints_in(sealed: &[u8]) -> Checkpoints {
-        stored_in(sealed).map(Checkpoints::behind).unwrap_or_default()
+        stored_in(sealed).and_then(Checkpoints::behind).unwrap_or_default()
     }
 
     /// The same for the trace.
@@ -241,14 +239,12 @@ impl LayerIndex {
         if bootstrap.len() != bootstrap_bytes {
             return Err(IndexError::Length("bootstrap"));
         }
-        let (samples, checkpoints) = (Samples::behind(stored), Checkpoints::behind(stored));
-        let trace = LayerTrace::behind(stored, chunk_count as u32);
         Ok(Self {
             implied,
             padding,
-            samples,
-            checkpoints,
-            trace,
+            samples: Samples::behind(stored).unwrap_or_default(),
+            checkpoints: Checkpoints::behind(stored).unwrap_or_default(),
+            trace: LayerTrace::behind(stored, chunk_count as u32),
             ..Self::new(layer, diff_id, chunks, bootstrap)
         })
     }

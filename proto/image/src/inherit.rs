@@ -85,42 +85,25 @@ struct Implied {
     path: Option<Vec<u8>>,
 }
 
+/// The directory in the nearest layer that names it, unless a layer above that one deletes or replaces it.
 fn lowers_attributes<'t>(lowers: &[&'t Tree], path: &[u8]) -> Option<&'t Node> {
-    for lower in lowers {
-        match below(lower, path) {
-            Below::Names(node) => return Some(node),
-            Below::Hides => return None,
-            Below::Silent => {}
+    'layers: for &tree in lowers {
+        let (mut at, mut opaque) = (NodeId::ROOT, false);
+        for name in components(path) {
+            opaque |= tree.node(at).is_opaque();
+            match tree.child(at, name) {
+                Some(child) if tree.node(child).is_directory() => at = child,
+                None if !opaque => continue 'layers,
+                _ => return None,
+            }
+        }
+        match tree.node(at).kind {
+            NodeKind::Directory { implied: true, .. } if opaque => return None,
+            NodeKind::Directory { implied: true, .. } => {}
+            _ => return Some(tree.node(at)),
         }
     }
     None
-}
-
-/// What a layer says about a directory.
-enum Below<'t> {
-    /// It has the directory, by name.
-    Names(&'t Node),
-    /// It deletes or replaces it: layers further below do not count.
-    Hides,
-    Silent,
-}
-
-fn below<'t>(tree: &'t Tree, path: &[u8]) -> Below<'t> {
-    let (mut at, mut opaque) = (NodeId::ROOT, false);
-    for name in components(path) {
-        opaque |= tree.node(at).is_opaque();
-        match tree.child(at, name) {
-            Some(child) if tree.node(child).is_directory() => at = child,
-            Some(_) => return Below::Hides,
-            None if opaque => return Below::Hides,
-            None => return Below::Silent,
-        }
-    }
-    match &tree.node(at).kind {
-        NodeKind::Directory { implied: true, .. } if opaque => Below::Hides,
-        NodeKind::Directory { implied: true, .. } => Below::Silent,
-        _ => Below::Names(tree.node(at)),
-    }
 }
 
 #[cfg(test)]

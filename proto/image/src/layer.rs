@@ -177,7 +177,9 @@ impl LayerBuilder {
             EntryKind::HardLink(target) => {
                 let target = self.link_target(target, slot.at)?;
                 if existing != Some(target) {
-                    self.link(slot, target)?;
+                    self.tree.remove(slot.parent, slot.name);
+                    self.grown_bytes += FILE_BYTES + 2 * slot.name.len();
+                    self.tree.link(slot.parent, slot.name, target).map_err(|error| slot.at.refuse(error))?;
                 }
                 return describe_anew(self.tree.node_mut(target), entry, slot.at);
             }
@@ -219,12 +221,6 @@ impl LayerBuilder {
     fn add(&mut self, slot: Slot<'_>, node: Node) -> Result<NodeId, LayerError> {
         self.grown_bytes += FILE_BYTES + 2 * slot.name.len() + EXTRA_BYTES * usize::from(node.is_directory());
         self.tree.add(slot.parent, slot.name, node).map_err(|error| slot.at.refuse(error))
-    }
-
-    fn link(&mut self, slot: Slot<'_>, target: NodeId) -> Result<(), LayerError> {
-        self.tree.remove(slot.parent, slot.name);
-        self.grown_bytes += FILE_BYTES + 2 * slot.name.len();
-        self.tree.link(slot.parent, slot.name, target).map_err(|error| slot.at.refuse(error))
     }
 
     fn link_target(&mut self, target_path: &[u8], at: Path<'_>) -> Result<NodeId, LayerError> {

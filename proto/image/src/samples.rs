@@ -69,12 +69,8 @@ impl Samples {
         skippable_frame(SKIPPABLE, &content)
     }
 
-    /// Those behind a zstd frame; none where there are none, or malformed ones.
-    pub(crate) fn behind(frames: &[u8]) -> Self {
-        Self::find(frames).unwrap_or_default()
-    }
-
-    fn find(frames: &[u8]) -> Option<Self> {
+    /// Those behind a zstd frame; `None` where there are none, or malformed ones.
+    pub(crate) fn behind(frames: &[u8]) -> Option<Self> {
         let (blob_bytes, hashes) = skippable(frames, SKIPPABLE)?.split_first_chunk()?;
         let blob_bytes = u64::from_le_bytes(*blob_bytes);
         let is_whole =
@@ -185,9 +181,9 @@ mod tests {
         let frame = zstd::bulk::compress(b"a bootstrap", 3).unwrap();
         let both = [frame.clone(), samples.encode()].concat();
         assert_eq!(zstd::bulk::decompress(&both, 11).unwrap(), b"a bootstrap");
-        assert_eq!(Samples::behind(&both), samples);
+        assert_eq!(Samples::behind(&both).as_ref(), Some(&samples));
         for other in [frame.as_slice(), &both[..both.len() - 1], &both[..frame.len() + 3], b"no frame", b""] {
-            assert!(Samples::behind(other).is_empty());
+            assert!(Samples::behind(other).is_none());
         }
     }
 }

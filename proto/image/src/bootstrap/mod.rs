@@ -90,16 +90,8 @@ fn dirent_type(kind: &NodeKind) -> u8 {
 /// What the superblock's checksum covers: from the magic to the end of the block, the checksum itself as zero.
 fn super_checksum(image: &[u8]) -> u32 {
     let block = &image[SUPER_OFFSET..BLOCK];
-    let crc = crc32c(!0, &block[..4]);
-    let crc = crc32c(crc, &[0; 4]);
-    crc32c(crc, &block[8..])
-}
-
-/// CRC-32C (RFC 3720, appendix B.4) without the final inversion, bit by bit: it runs over 3 KiB per image.
-fn crc32c(seed: u32, data: &[u8]) -> u32 {
-    data.iter().fold(seed, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82F6_3B78 & (crc & 1).wrapping_neg()))
-    })
+    // EROFS omits the final inversion of CRC-32C.
+    ![&block[..4], &[0; 4], &block[8..]].into_iter().fold(0, crc32c::crc32c_append)
 }
 
 /// The `feature_compat` of an image that begins so; nothing where that is no EROFS.

@@ -24,17 +24,16 @@ use std::sync::Arc;
 use d7y_types::{LayerRef, Sha256Digest};
 
 use crate::bootstrap::{WriteError, write_bootstrap};
-use crate::checkpoints::{CHECKPOINT_EVERY, Inlets, Place, Places, RestOfFile};
+use crate::checkpoints::{CHECKPOINT_EVERY, Place, Places, RestOfFile};
 use crate::chunk::{Chunk, MAX_CHUNK_BYTES};
 use crate::index::{LayerIndex, MAX_BOOTSTRAP_BYTES};
 use crate::layer::{LayerBuilder, LayerError, TreeLimits};
-use crate::samples::Samples;
 use crate::tar::{Entry, EntryKind, Extent, FoundFile, MAX_PATH_BYTES, TarError, TarReader};
 use crate::tree::{NodeKind, Tree};
 use device::Device;
 use encode::Before;
 pub use erofs::build_erofs_layer;
-use source::{Plain, Seen};
+use source::Plain;
 
 /// The chunk size for ordinary files: a page fault in a small file costs little more than the file.
 pub const CHUNK_BYTES: u32 = 64 << 10;
@@ -388,40 +387,6 @@ pub(crate) fn read_files_of(
     let found = std::iter::from_fn(next).collect::<Result<Vec<_>, _>>().map_err(Stop::Tar);
     let failed_at = tar.entry_offset();
     tar.into_inner().finish(spec, found, failed_at).map(|(found, ..)| found)
-}
-
-impl<R: Read> Plain<R> {
-    /// Reads to the end whatever `read` came to, and settles what is wrong, if anything.
-    fn finish<T>(
-        mut self,
-        spec: &LayerRef,
-        read: Result<T, Stop>,
-        failed_at: u64,
-    ) -> Result<(T, Inlets, Samples), BuildError> {
-        let read = match read {
-            Err(Stop::Build(error)) => return Err(error),
-            Err(stop) => Err(stop.into_error(failed_at)),
-            Ok(read) => self.drain().map(|()| read).map_err(BuildError::Decompress),
-        };
-        let inlets = self.take_inlets();
-        self.take_failure().map_or(Ok(()), Err)?;
-        let (diff_id, blob) = self.digests();
-        let Seen { bytes, digest, samples } = blob.map_err(BuildError::Read)?;
-        if bytes > spec.size {
-            return Err(BuildError::Size { expected: spec.size });
-        }
-        if bytes < spec.size {
-            return Err(BuildError::Truncated { expected: spec.size, found: bytes });
-        }
-        if digest != spec.digest {
-            return Err(BuildError::DigestMismatch { expected: spec.digest, found: digest });
-        }
-        let read = read?;
-        if diff_id != spec.diff_id {
-            return Err(BuildError::DiffIdMismatch { expected: spec.diff_id, found: diff_id });
-        }
-        Ok((read, inlets, samples))
-    }
 }
 
 pub(crate) fn assemble(spec: &LayerRef, tree: &Tree, chunks: Vec<Chunk>) -> Result<LayerIndex, BuildError> {

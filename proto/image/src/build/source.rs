@@ -5,27 +5,20 @@
 
 use std::io::{self, BufReader, Chain, Cursor, Read};
 
-use d7y_types::{Compression, LayerRef, Sha256Digest};
+use d7y_types::{Compression, LayerRef};
 
 use super::blocks::{self, Blocks, Hashing};
 use super::digest::Digester;
 use super::gzip::{Gzip, Inlet};
 use super::inflate::Parallel;
-use super::{BuildError, BuildOptions, Limit, Limits, READ_BYTES};
+use super::{BuildError, BuildOptions, Limit, Limits, READ_BYTES, Stop};
 use crate::checkpoints::Inlets;
 use crate::samples::{Sampler, Samples};
 
 /// As many of a blob's bytes as tell how it is compressed.
 const MAGIC_BYTES: u64 = 8;
 
-/// A blob that has been read to its end.
-pub(super) struct Seen {
-    pub bytes: u64,
-    pub digest: Sha256Digest,
-    pub samples: Samples,
-}
-
-/// The uncompressed stream. Its errors only say that there is one; `take_failure` has the reason unless the
+/// The uncompressed stream. Its errors only say that there is one; `finish` has the reason unless the
 /// content does not decompress.
 pub(super) struct Plain<R> {
     decoder: Decoder<Peeked<R>>,
@@ -121,36 +114,56 @@ impl<R: Read> Plain<R> {
         Ok(parsed)
     }
 
+    /// Reads to the end whatever `read` came to, and settles what is wrong, if anything.
+    pub(super) fn finish<T>(
+        mut self,
+        spec: &LayerRef,
+        read: Result<T, Stop>,
+        failed_at: u64,
+    ) -> Result<(T, Inlets, Samples), BuildError> {
+        let read = match read {
+            Err(Stop::Build(error)) => return Err(error),
+            Err(stop) => Err(stop.into_error(failed_at)),
+            Ok(read) => self.drain().map(|()| read).map_err(BuildError::Decompress),
+        };
+        let inlets = self.take_inlets();
+        let blob = self.decoder.blob();
+        if let Some(failure) = self.meter.failure.or(blob.failure.take().map(BuildError::Read)) {
+            return Err(failure);
+        }
+        io::copy(blob, &mut io::sink())
+            .map_err(|error| BuildError::Read(blob.failure.take().unwrap_or(error)))?;
+        let (digest, diff_id) = (std::mem::take(&mut blob.sha).finish(), self.sha.finish());
+        if blob.bytes > spec.size {
+            return Err(BuildError::Size { expected: spec.size });
+        }
+        if blob.bytes < spec.size {
+            return Err(BuildError::Truncated { expected: spec.size, found: blob.bytes });
+        }
+        if digest != spec.digest {
+            return Err(BuildError::DigestMismatch { expected: spec.digest, found: digest });
+        }
+        let read = read?;
+        if diff_id != spec.diff_id {
+            return Err(BuildError::DiffIdMismatch { expected: spec.diff_id, found: diff_id });
+        }
+        Ok((read, inlets, std::mem::take(&mut blob.sampler).finish()))
+    }
+
     /// Reads what is left of the uncompressed stream.
-    pub(super) fn drain(&mut self) -> io::Result<()> {
+    fn drain(&mut self) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         while self.read(&mut buffer)? > 0 {}
         Ok(())
     }
 
-    pub(super) fn take_failure(&mut self) -> Option<BuildError> {
-        self.meter.failure.take().or(self.decoder.blob().failure.take().map(BuildError::Read))
-    }
-
     /// Where the blob can be read from other than its beginning.
-    pub(super) fn take_inlets(&mut self) -> Inlets {
+    fn take_inlets(&mut self) -> Inlets {
         match &mut self.decoder {
             Decoder::None(_) => Inlets::Everywhere,
             Decoder::Gzip(gzip) => Inlets::At(self.inflated.take().unwrap_or_else(|| gzip.take_inlets())),
             Decoder::Zstd(_) => Inlets::At(Vec::new()),
         }
-    }
-
-    /// The diff id; and what is known of the blob, whose remaining bytes are read for it.
-    pub(super) fn digests(mut self) -> (Sha256Digest, io::Result<Seen>) {
-        let blob = self.decoder.blob();
-        let rest = io::copy(blob, &mut io::sink());
-        let failure = blob.failure.take();
-        let digest = std::mem::take(&mut blob.sha).finish();
-        let samples = std::mem::take(&mut blob.sampler).finish();
-        let seen = Seen { bytes: blob.bytes, digest, samples };
-        let blob = rest.map(|_| seen).map_err(|error| failure.unwrap_or(error));
-        (self.sha.finish(), blob)
     }
 
     fn decode(&mut self, out: &mut [u8]) -> io::Result<usize> {

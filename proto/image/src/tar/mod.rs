@@ -182,9 +182,8 @@ impl<R: Read> TarReader<R> {
         long_link: Option<Vec<u8>>,
     ) -> Result<Entry, TarError> {
         let malformed = |what| TarError::Malformed { offset: self.entry_offset, what };
-        let text = |pax: Option<Vec<u8>>, gnu: Option<Vec<u8>>| gnu.or(pax);
-        let mut path = text(pax.path, long_name).unwrap_or_else(|| header.path());
-        let link = text(pax.linkpath, long_link).unwrap_or_else(|| header.link());
+        let mut path = long_name.or(pax.path).unwrap_or_else(|| header.path());
+        let link = long_link.or(pax.linkpath).unwrap_or_else(|| header.link());
         let number = |pax: Option<i64>, field: Option<i64>, what| pax.or(field).ok_or(malformed(what));
         let id = |pax, field, what| {
             let id = number(pax, field, what)?;
@@ -225,10 +224,7 @@ impl<R: Read> TarReader<R> {
             _ => 0,
         };
         if path.len() > MAX_PATH_BYTES || targets > MAX_PATH_BYTES {
-            return Err(TarError::Limit {
-                offset: self.entry_offset,
-                what: "a path of more than 4,096 bytes",
-            });
+            return Err(self.limit("a path of more than 4,096 bytes"));
         }
         Ok(Entry { path, kind, mode: (mode & 0o7777) as u16, uid, gid, mtime, xattrs: pax.xattrs })
     }
@@ -251,8 +247,7 @@ impl<R: Read> TarReader<R> {
             self.extents = sparse::whole(stored).into_iter();
             return Ok(stored);
         };
-        let malformed = |what| TarError::Malformed { offset: self.entry_offset, what };
-        let extents = sparse::extents(size, &data, self.stored_left).map_err(malformed)?;
+        let extents = sparse::extents(size, &data, self.stored_left).map_err(|what| self.malformed(what))?;
         self.extents = extents.into_iter();
         Ok(size)
     }
@@ -356,11 +351,7 @@ impl<R: Read> TarReader<R> {
     }
 
     fn fill(&mut self, out: &mut [u8]) -> Result<(), TarError> {
-        match self.fill_or_end(out)? {
-            true => Ok(()),
-            false if out.is_empty() => Ok(()),
-            false => Err(TarError::CutShort { offset: self.entry_offset }),
-        }
+        if self.fill_or_end(out)? { Ok(()) } else { Err(TarError::CutShort { offset: self.entry_offset }) }
     }
 
     /// Fills `out`; false when the stream had ended before its first byte.

@@ -78,15 +78,7 @@ fn keep_last(xattrs: &mut Vec<(Vec<u8>, Vec<u8>)>) {
 }
 
 pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = text.strip_prefix(b"-").map_or((false, text), |digits| (true, digits));
-    if digits.is_empty() {
-        return None;
-    }
-    digits.iter().try_fold(0i64, |value, digit| {
-        let digit = digit.is_ascii_digit().then(|| i64::from(digit - b'0'))?;
-        let value = value.checked_mul(10)?;
-        if negative { value.checked_sub(digit) } else { value.checked_add(digit) }
-    })
+    str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
 
 /// Seconds with an optional fraction; digits past nanoseconds are cut off.
