@@ -86,7 +86,7 @@ impl FileAccess {
 
     /// The hosts that the URL may lead to. `None` if this access adds no restriction.
     pub(crate) fn reach(&self, config: &OriginConfig) -> Option<Reach> {
-        let restricted = if self.of_pod { Reach::Public } else { Reach::Guarded };
+        let restricted = if self.of_pod || config.is_for_tenant { Reach::Public } else { Reach::Guarded };
         (self.of_pod || self.of_stranger).then(|| restricted(config.hosts()))
     }
 
@@ -121,6 +121,13 @@ impl std::fmt::Debug for FileAccess {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_strangers_url_does_not_widen_a_tenants_reach() {
+        let reach = |config| FileAccess::of_stranger().reach(&config);
+        assert!(matches!(reach(OriginConfig::default()), Some(Reach::Guarded(_))));
+        assert!(matches!(reach(OriginConfig::default().for_tenant()), Some(Reach::Public(_))));
+    }
 
     #[test]
     fn headers_of_the_connection_are_not_the_callers() {
