@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 
 use crate::containerd::{
-    Api, CriSettings, DEFAULT_CONFIG, DEFAULT_PROGRAM, DEFAULT_ROOT, DEFAULT_SOCKET, Edit, Installation,
-    Layout, NAME, Outcome, Record, Stanza, UserNamespaces, Version, dump, repair,
+    Api, Change, CriSettings, DEFAULT_CONFIG, DEFAULT_PROGRAM, DEFAULT_ROOT, DEFAULT_SOCKET, Edit,
+    Installation, Layout, NAME, Record, Stanza, UserNamespaces, Version, dump, repair,
 };
 use crate::doctor;
 
@@ -81,19 +81,9 @@ enum UserNamespacesArg {
     Copied,
 }
 
-impl ConfigArgs {
-    fn user_namespaces(&self) -> UserNamespaces {
-        match self.user_namespaces {
-            UserNamespacesArg::Lazy => UserNamespaces::Lazy,
-            UserNamespacesArg::Copied => UserNamespaces::Copied,
-            UserNamespacesArg::Auto => doctor::user_namespaces(&self.root, &self.snapshotter),
-        }
-    }
-}
-
 pub fn run(args: Args) -> Result<ExitCode> {
     match args.command {
-        Command::Config(args) => configure(args),
+        Command::Config(args) => configure(&args),
         Command::Repair(args) => repair_images(args),
     }
 }
@@ -126,14 +116,18 @@ fn repair_images(args: RepairArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn configure(args: ConfigArgs) -> Result<ExitCode> {
+fn configure(args: &ConfigArgs) -> Result<ExitCode> {
     let version = match args.containerd_version {
         Some(version) => version,
         None => {
             Version::of(&args.containerd, "install containerd, or pass --containerd or --containerd-version")?
         }
     };
-    let stanza = Stanza::new(version, &args.socket, &args.root)?.with(args.user_namespaces());
+    let stanza = Stanza::new(version, &args.socket, &args.root)?.with(match args.user_namespaces {
+        UserNamespacesArg::Lazy => UserNamespaces::Lazy,
+        UserNamespacesArg::Copied => UserNamespaces::Copied,
+        UserNamespacesArg::Auto => doctor::user_namespaces(&args.root, &args.snapshotter),
+    });
     if args.edit.only_prints() {
         eprintln!(
             "# for containerd {version}; d7y containerd config --write installs it in {}",
@@ -147,43 +141,42 @@ fn configure(args: ConfigArgs) -> Result<ExitCode> {
         root: "/".into(),
         path: args.config.clone(),
         is_for_this_host: args.containerd_version.is_none() || args.config == Path::new(DEFAULT_CONFIG),
-        checked_by: args.containerd_version.is_none().then_some(args.containerd),
+        checked_by: args.containerd_version.is_none().then(|| args.containerd.clone()),
     };
     let prepared =
         if args.edit.undo { installation.prepare_undo(args.keep_plugin) } else { installation.prepare() };
-    let outcome = prepared
-        .and_then(|prepared| if args.edit.dry_run { Ok(prepared.pretend()) } else { prepared.write() })
-        .with_context(|| format!("{} was not changed", args.config.display()))?;
+    let unchanged = || format!("{} was not changed", args.config.display());
+    let prepared = prepared.with_context(unchanged)?;
+    let changes = prepared.changes();
+    let backup = if args.edit.dry_run { None } else { prepared.write().with_context(unchanged)? };
     if args.edit.undo && !args.edit.dry_run {
         Record::forget(Path::new("/"), &args.config)?;
     }
-    report(&outcome, &args.config, &args.edit, args.keep_plugin);
+    report(args, &changes, backup);
     Ok(ExitCode::SUCCESS)
 }
 
-fn report(outcome: &Outcome, path: &Path, edit: &Edit, keep_plugin: bool) {
-    let path = path.display();
-    match outcome {
-        Outcome::AlreadyThere if keep_plugin => println!("{path} does not select d7y"),
-        Outcome::AlreadyThere if edit.undo => println!("{path} has no d7y settings"),
-        Outcome::AlreadyThere => println!("{path} and its imports already have the settings that d7y needs"),
-        Outcome::Would(changes) => {
-            println!("{path} would change:");
-            changes.iter().for_each(|change| println!("  {change}"));
-        }
-        Outcome::Written { changes, backup } => {
-            println!("{path} has changed:");
-            changes.iter().for_each(|change| println!("  {change}"));
-            if let Some(backup) = backup {
-                println!("the old file was saved as {}", backup.display());
-            }
-            if edit.undo && !keep_plugin {
-                println!(
-                    "remove d7y's containers and images first: without the plugin, containerd can neither start nor delete them"
-                );
-            }
-            println!("restart containerd to apply the change: systemctl restart containerd");
-            println!("on a Kubernetes node, then run: d7y containerd repair");
-        }
+fn report(args: &ConfigArgs, changes: &[Change], backup: Option<PathBuf>) {
+    let (path, edit) = (args.config.display(), &args.edit);
+    match changes {
+        [] if args.keep_plugin => println!("{path} does not select d7y"),
+        [] if edit.undo => println!("{path} has no d7y settings"),
+        [] => println!("{path} and its imports already have the settings that d7y needs"),
+        _ if edit.dry_run => println!("{path} would change:"),
+        _ => println!("{path} has changed:"),
     }
+    changes.iter().for_each(|change| println!("  {change}"));
+    if changes.is_empty() || edit.dry_run {
+        return;
+    }
+    if let Some(backup) = backup {
+        println!("the old file was saved as {}", backup.display());
+    }
+    if edit.undo && !args.keep_plugin {
+        println!(
+            "remove d7y's containers and images first: without the plugin, containerd can neither start nor delete them"
+        );
+    }
+    println!("restart containerd to apply the change: systemctl restart containerd");
+    println!("on a Kubernetes node, then run: d7y containerd repair");
 }

@@ -18,6 +18,7 @@ extern crate d7y_command;
 pub mod cluster;
 pub mod containerd;
 pub mod containerd_command;
+mod disk;
 pub mod doctor;
 pub mod installed;
 pub mod kubernetes;

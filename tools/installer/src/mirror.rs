@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 use toml_edit::{DocumentMut, Item};
 
 use crate::containerd::{self, Edit, Registries, back_up, config_path, links, pulls, read, replace};
+use crate::disk::entries_with;
 use probe::{Listener, probe};
 
 const DOCKER_HUB: &str = "docker.io";
@@ -122,7 +123,7 @@ fn configure_containerd(args: &ConfigArgs) -> Result<()> {
     let effective = containerd::dump(Path::new(containerd::DEFAULT_PROGRAM), &config).ok();
     let listed = effective.iter().flat_map(|effective| Registries::of_user(effective).directories);
     // containerd's default names the real /etc, also when the command is given another.
-    let in_etc = |path: &Path| path.strip_prefix("/etc").map_or(path.to_owned(), |rest| args.etc.join(rest));
+    let in_etc = |path: PathBuf| path.strip_prefix("/etc").map_or(path.clone(), |rest| args.etc.join(rest));
     let configured: Vec<_> = listed.map(in_etc).collect();
     // nerdctl searches both without being told.
     let usual = [args.etc.join("containerd/certs.d"), args.etc.join("docker/certs.d")];
@@ -339,8 +340,7 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
 /// `insecure` and mirrors, or be ignored.
 fn ensure_unclaimed(ours: &Path, registries: &[String]) -> Result<()> {
     let directory = ours.parent().context("the configuration file's path has no parent directory")?;
-    let beside = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    let beside = beside.filter(|path| path != ours && path.extension().is_some_and(|end| end == "conf"));
+    let beside = entries_with(directory, "conf").into_iter().filter(|path| path != ours);
     for path in beside.chain([directory.with_extension("")]) {
         let shown = path.display();
         let text = read(&path).with_context(|| shown.to_string())?.unwrap_or_default();

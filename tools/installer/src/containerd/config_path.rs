@@ -6,16 +6,15 @@
 //!
 //! The user's value is kept among the plugin's exports, where it survives programs that rewrite the file.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use toml_edit::Item;
 
 use super::document::Document;
 use super::imports::{self, Import};
 use super::stanza::{self, CRI_1, CRI_2, NAME};
 use super::version::Version;
+use crate::disk::entries_with;
 
 /// containerd uses this if the value is empty. From 2.2.2 on, `containerd config dump` does not show it.
 pub const DEFAULT: &str = "/etc/containerd/certs.d:/etc/docker/certs.d";
@@ -57,7 +56,7 @@ impl Files<'_> {
             has_old_table(self.main) || self.imports.iter().any(|it| has_old_table(&it.document));
         let file = last_with(self.imports, is_current).unwrap_or(&mut *self.main);
         let mut keys = keys_with(file, is_current);
-        let record = keys.first().and_then(|key| text(file, key)).unwrap_or(UNSET).to_owned();
+        let record = keys.first().and_then(|key| file.text(key)).unwrap_or(UNSET).to_owned();
         if keys.is_empty() {
             keys.push(NEW_KEY);
             keys.extend((has_old_table && file.get(&OLD_KEY).is_none()).then_some(OLD_KEY));
@@ -77,7 +76,7 @@ impl Files<'_> {
             None => (&mut *self.main, before),
         };
         for key in keys_with(file, |found| Some(found) == first(meaning(&record))) {
-            match text(before, &key) {
+            match before.text(&key) {
                 _ if record == UNSET => file.remove(&key),
                 Some(same) if same == record => file.restore(&key, before)?,
                 _ => file.set(&key, record.as_str())?,
@@ -89,7 +88,7 @@ impl Files<'_> {
     /// A distribution that rewrites the main file removes the record, but leaves an import as d7y wrote it.
     fn record(&self) -> Option<String> {
         let of_import = || value(&self.changed_import()?.1).map(str::to_owned);
-        text(self.main, &RECORD).map(str::to_owned).or_else(of_import)
+        self.main.text(&RECORD).map(str::to_owned).or_else(of_import)
     }
 
     /// The index and the backup of the import in which d7y has replaced the value.
@@ -115,7 +114,7 @@ pub fn replaced(effective: &Document) -> Option<&str> {
 
 /// The user's value at the time when d7y replaced it.
 pub fn recorded(document: &Document) -> Option<&str> {
-    text(document, &RECORD).map(meaning)
+    document.text(&RECORD).map(meaning)
 }
 
 /// The user's value and its file, where d7y has a file of its own. The dump would show d7y's value.
@@ -125,14 +124,11 @@ pub fn beside(
     config: &Path,
     drop_in: Option<&Path>,
 ) -> (String, Option<PathBuf>) {
-    let (main, empty) = (Import::read(config), Document::empty());
+    let (main, empty) = (Import::read(config), Document::default());
     let document = main.as_ref().map_or(&empty, |main| &main.document);
     let imported = imports::list(config, document, imports::default_pattern(version, root));
     // k0s imports a merged copy of the drop-ins.
-    let entries = drop_in.and_then(|file| fs::read_dir(file.parent()?).ok()).into_iter().flatten().flatten();
-    let mut others: Vec<_> = entries.map(|entry| entry.path()).collect();
-    others.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
-    others.sort();
+    let others = drop_in.and_then(Path::parent).map(|it| entries_with(it, "toml")).unwrap_or_default();
     let files = main.into_iter().chain(imported).chain(others.iter().filter_map(|path| Import::read(path)));
     let files = files.filter(|file| file.document.get(stanza::PROXY).is_none());
     let last = files.filter_map(|file| Some((value(&file.document)?.to_owned(), file.path))).next_back();
@@ -162,15 +158,11 @@ fn meaning(record: &str) -> &str {
 }
 
 fn value(document: &Document) -> Option<&str> {
-    KEYS.iter().find_map(|key| text(document, key))
-}
-
-fn text<'a>(document: &'a Document, key: &[&str]) -> Option<&'a str> {
-    document.get(key).and_then(Item::as_str)
+    KEYS.iter().find_map(|key| document.text(key))
 }
 
 fn keys_with(file: &Document, matches: impl Fn(&str) -> bool) -> Vec<[&'static str; 4]> {
-    KEYS.into_iter().filter(|key| text(file, key).is_some_and(&matches)).collect()
+    KEYS.into_iter().filter(|key| file.text(key).is_some_and(&matches)).collect()
 }
 
 fn last_with(imports: &mut [Import], matches: impl Fn(&str) -> bool) -> Option<&mut Document> {

@@ -24,7 +24,7 @@ impl fmt::Display for Change {
 }
 
 /// A document and what was changed in it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Document {
     toml: DocumentMut,
     changes: Vec<Change>,
@@ -35,16 +35,16 @@ impl Document {
         Ok(Self { toml: text.parse()?, changes: Vec::new() })
     }
 
-    pub fn empty() -> Self {
-        Self { toml: DocumentMut::new(), changes: Vec::new() }
-    }
-
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
     pub fn get(&self, path: &[&str]) -> Option<&Item> {
         path.iter().try_fold(self.toml.as_item(), |item, key| item.get(key))
+    }
+
+    pub fn text(&self, path: &[&str]) -> Option<&str> {
+        self.get(path)?.as_str()
     }
 
     /// Gives the key at `path` this value, making the tables on the way.
@@ -78,8 +78,8 @@ impl Document {
         let parent = descend(self.toml.as_table_mut(), tables)?;
         let array = parent.entry(key).or_insert_with(|| Item::ArrayOfTables(ArrayOfTables::new()));
         match array {
-            Item::ArrayOfTables(array) => array.push(filled(Table::new(), values)),
-            Item::Value(Value::Array(array)) => array.push(filled(InlineTable::new(), values)),
+            Item::ArrayOfTables(array) => array.push(values.iter().copied().collect()),
+            Item::Value(Value::Array(array)) => array.push(values.iter().copied().collect::<InlineTable>()),
             _ => bail!("{} should be an array of tables", dotted(path)),
         }
         let new =
@@ -158,13 +158,6 @@ fn take(table: &mut dyn TableLike, path: &[&str]) -> Option<Item> {
         table.remove(key);
     }
     Some(taken)
-}
-
-fn filled<T: TableLike>(mut table: T, values: &[(&str, &str)]) -> T {
-    for (key, value) in values {
-        table.insert(key, Item::Value((*value).into()));
-    }
-    table
 }
 
 /// Whether a reader of TOML sees a difference: it does not between the quotes that containerd 2.x writes and ours.

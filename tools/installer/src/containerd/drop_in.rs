@@ -27,7 +27,7 @@ impl DropIn {
                 let mut document = Document::parse(&stanza.alone())?;
                 if stanza.uses_transfer_service() {
                     let mut files = Files { main: &mut document, imports: &mut [], latest_backup: &|_| None };
-                    linked = files.narrow(&own, &Document::empty())?;
+                    linked = files.narrow(&own, &Document::default())?;
                 }
                 Some(document.to_string())
             }

@@ -125,12 +125,7 @@ pub async fn forgotten<'a>(api: &Api, images: &'a [Image]) -> Result<Vec<&'a Ima
     Ok(found)
 }
 
-/// The names and ids of the images that containers use. Exited containers count, because they may be started again.
-pub async fn in_use(api: &Api) -> Result<HashSet<String>> {
-    used_by(api, |_| true).await
-}
-
-/// Like [`in_use`], for the containers whose labels match.
+/// The names and ids of the images that the containers with matching labels use. Exited containers count, because they may be started again.
 pub async fn used_by(api: &Api, matches: impl Fn(&Labels) -> bool) -> Result<HashSet<String>> {
     let mut used = HashSet::new();
     for container in api.containers().await?.into_iter().filter(|container| matches(&container.labels)) {
@@ -155,7 +150,7 @@ impl Image {
         self.records.iter().map(|record| record.name.as_str())
     }
 
-    /// Whether the result of [`in_use`] has the image.
+    /// Whether the result of [`used_by`] has the image.
     pub fn is_among(&self, in_use: &HashSet<String>) -> bool {
         in_use.contains(&self.id) || self.names().any(|name| in_use.contains(name))
     }

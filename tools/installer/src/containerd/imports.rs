@@ -14,6 +14,7 @@ use super::document::Document;
 use super::install::read;
 use super::stanza::CRI_1;
 use super::version::Version;
+use crate::disk::entries;
 
 pub struct Import {
     pub path: PathBuf,
@@ -73,9 +74,8 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
             paths.iter_mut().for_each(|path| path.push(part));
             continue;
         };
-        let entries = paths.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten();
-        paths = entries.filter(|entry| glob.is_match(entry.file_name())).map(|entry| entry.path()).collect();
-        paths.sort();
+        paths = paths.iter().flat_map(|directory| entries(directory)).collect();
+        paths.retain(|path| glob.is_match(path.file_name().unwrap_or_default()));
     }
     paths
 }

@@ -14,6 +14,7 @@ use super::imports::{self, Import};
 use super::links::{self, Link};
 use super::mounts::is_read_only;
 use super::stanza::{self, NAME, Stanza};
+use crate::disk::{entries, missing_as_none, real_path};
 
 pub const DEFAULT_CONFIG: &str = "/etc/containerd/config.toml";
 /// The largest file that is taken for a configuration, in bytes.
@@ -22,7 +23,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 const NEW_FILE_MODE: u32 = 0o644;
 /// The backups of imported files are beside the main file, where no pattern of imports matches them.
 const IMPORT_BACKUP: &str = "import-";
-const BACKUP: &str = ".before-d7y";
+const BACKUP: &str = "before-d7y";
 
 pub struct Installation {
     pub stanza: Stanza,
@@ -33,12 +34,6 @@ pub struct Installation {
     pub checked_by: Option<PathBuf>,
     /// A file for another host must not change the links in this host's default directories.
     pub is_for_this_host: bool,
-}
-
-pub enum Outcome {
-    AlreadyThere,
-    Would(Vec<Change>),
-    Written { changes: Vec<Change>, backup: Option<PathBuf> },
 }
 
 /// A new file that containerd has accepted, not yet in place.
@@ -83,13 +78,14 @@ impl Installation {
                 in_effect(&effective, &self.imports(&document))?;
             }
         }
-        let image_fs = self.stanza.image_fs_directory(&document).zip(Some(self.stanza.root().to_owned()));
+        let image_fs =
+            self.stanza.image_fs_directory(&document, None).zip(Some(self.stanza.root().to_owned()));
         Ok(Prepared { path, old, document, imports, links, image_fs })
     }
 
     /// The same for the file without the stanza. With `keep_plugin`, existing containers can still use d7y.
     pub fn prepare_undo(self, keep_plugin: bool) -> Result<Prepared> {
-        let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
+        let path = real_path(&self.path);
         let old = read(&path)?;
         let mut document = Document::parse(old.as_deref().unwrap_or_default())
             .context("containerd's configuration is not valid TOML")?;
@@ -192,23 +188,14 @@ impl Prepared {
         self.document.to_string()
     }
 
-    pub fn pretend(self) -> Outcome {
-        match self.changes() {
-            changes if changes.is_empty() => Outcome::AlreadyThere,
-            changes => Outcome::Would(changes),
-        }
-    }
-
-    pub fn write(self) -> Result<Outcome> {
+    /// Returns the backup of the main file, if one was made.
+    pub fn write(self) -> Result<Option<PathBuf>> {
         self.files().iter().try_for_each(|(path, _)| file_to_replace(path).map(drop))?;
         if let Some((directory, root)) = &self.image_fs {
             make_image_fs(directory, root)
                 .with_context(|| format!("cannot create {}", directory.display()))?;
         }
-        let (changes, mut backup) = (self.changes(), None);
-        if changes.is_empty() {
-            return Ok(Outcome::AlreadyThere);
-        }
+        let mut backup = None;
         if !self.document.changes().is_empty() {
             backup = self.old.as_deref().map(|old| back_up(&self.path, old)).transpose()?;
             replace(&self.path, &self.text()).context("cannot write containerd's new configuration file")?;
@@ -220,10 +207,10 @@ impl Prepared {
                 .with_context(|| format!("cannot write {}", import.path.display()))?;
         }
         self.links.iter().try_for_each(Link::write)?;
-        Ok(Outcome::Written { changes, backup })
+        Ok(backup)
     }
 
-    fn changes(&self) -> Vec<Change> {
+    pub fn changes(&self) -> Vec<Change> {
         let mut changes = self.document.changes().to_vec();
         for Import { path, document, .. } in &self.imports {
             let located = |change: &Change| Change {
@@ -244,8 +231,7 @@ impl Prepared {
 /// The file whose CRI settings count: the import that replaces them, or else `config`.
 pub fn cri_file(stanza: &Stanza, config: &Path) -> Result<PathBuf> {
     let document = Document::parse(&read(config)?.unwrap_or_default())?;
-    let main = || fs::canonicalize(config).unwrap_or_else(|_| config.to_owned());
-    Ok(overriding(stanza, config, &document).map_or_else(main, |import| import.path))
+    Ok(overriding(stanza, config, &document).map_or_else(|| real_path(config), |import| import.path))
 }
 
 /// The import that replaces the CRI plugin's whole table. containerd 2.x merges tables key by key.
@@ -273,14 +259,12 @@ pub fn make_image_fs(directory: &Path, root: &Path) -> io::Result<()> {
 }
 
 pub fn read(path: &Path) -> Result<Option<String>> {
-    match fs::metadata(path) {
-        Ok(meta) if meta.len() > MAX_FILE_BYTES => {
-            bail!("the file is larger than {MAX_FILE_BYTES} bytes, the limit for a configuration file")
-        }
-        Ok(_) => Ok(Some(fs::read_to_string(path).context("cannot read the configuration file")?)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).context("cannot read the configuration file"),
+    const FAILED: &str = "cannot read the configuration file";
+    let Some(meta) = missing_as_none(fs::metadata(path)).context(FAILED)? else { return Ok(None) };
+    if meta.len() > MAX_FILE_BYTES {
+        bail!("the file is larger than {MAX_FILE_BYTES} bytes, the limit for a configuration file");
     }
+    fs::read_to_string(path).map(Some).context(FAILED)
 }
 
 /// Lets containerd read the file as it would at its start, imports included: it looks for them beside the file, and must not
@@ -347,11 +331,7 @@ fn back_up_with_mode(path: &Path, text: &str, mode: u32) -> Result<PathBuf> {
 /// The names of a file's backups, in the order in which they are taken.
 fn backups(path: &Path) -> impl Iterator<Item = PathBuf> {
     let numbers = std::iter::once(String::new()).chain((2..u32::MAX).map(|number| format!(".{number}")));
-    numbers.map(move |number| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(format!("{BACKUP}{number}"));
-        name.into()
-    })
+    numbers.map(move |number| path.with_added_extension(format!("{BACKUP}{number}")))
 }
 
 /// The name and text of the next backup, unless the latest one has this text.
@@ -368,32 +348,27 @@ fn import_backup(main: &Path, import: &Import) -> PathBuf {
 
 /// The backups of the file, and of all that it imports or has imported.
 pub fn all_backups(path: &Path) -> Vec<PathBuf> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let entries = path.parent().and_then(|directory| fs::read_dir(directory).ok()).into_iter().flatten();
-    let is_backup = |name: &str| name.starts_with(IMPORT_BACKUP) && name.contains(BACKUP);
-    let of_imports = entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_backup));
-    existing_backups(&path).into_iter().chain(of_imports.map(|entry| entry.path())).collect()
+    let is_backup = |name: &str| name.starts_with(IMPORT_BACKUP) && name.contains(&format!(".{BACKUP}"));
+    let mut of_imports = real_path(path).parent().map(entries).unwrap_or_default();
+    of_imports.retain(|file| file.file_name().and_then(|name| name.to_str()).is_some_and(is_backup));
+    [existing_backups(path), of_imports].concat()
 }
 
 fn existing_backups(path: &Path) -> Vec<PathBuf> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    backups(&path).take_while(|backup| backup.exists()).collect()
+    backups(&real_path(path)).take_while(|backup| backup.exists()).collect()
 }
 
 /// The newest backup that knows no d7y; empty where there is none.
 fn last_without_stanza(path: &Path) -> Document {
     let texts = backups(path).map_while(|backup| read(&backup).ok()?);
     let documents = texts.filter_map(|text| Document::parse(&text).ok());
-    documents
-        .filter(|old| old.get(stanza::PROXY).is_none() && !selects_d7y(old))
-        .last()
-        .unwrap_or_else(Document::empty)
+    documents.filter(|old| old.get(stanza::PROXY).is_none() && !selects_d7y(old)).last().unwrap_or_default()
 }
 
 /// The file that a write to `path` replaces. A link stays a link, so its target must be a regular file. A masked systemd unit is a link
 /// to `/dev/null`, which a rename would replace.
 pub fn file_to_replace(path: &Path) -> Result<PathBuf> {
-    let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let target = real_path(path);
     let shown = path.display();
     match fs::read_link(path) {
         _ if target.is_file() => Ok(target),

@@ -14,6 +14,7 @@ use super::document::Document;
 use super::kubelet::{self, Kubelet};
 use super::mounts::is_read_only;
 use super::record::Record;
+use crate::disk::entries_with;
 pub use docker::DockerService;
 
 const UNIT_DIRECTORIES: [&str; 5] = [
@@ -95,7 +96,7 @@ impl Layout {
 
     /// containerd's data directory. `effective` is the output of `containerd config dump`.
     pub fn root_in(&self, effective: &Document) -> PathBuf {
-        let root = effective.get(&["root"]).and_then(|root| root.as_str()).unwrap_or("/var/lib/containerd");
+        let root = effective.text(&["root"]).unwrap_or("/var/lib/containerd");
         self.data_directory.clone().unwrap_or_else(|| root.into())
     }
 
@@ -105,12 +106,10 @@ impl Layout {
         let Some(Kubelet::Config(_)) = self.kubelet else { return None };
         let host = Host(root);
         let directory = host.at(flag(&host.process("kubelet")?, "--config-dir")?);
-        let files = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-        let files = files.filter(|file| file.extension().is_some_and(|extension| extension == "conf"));
-        let set = |file: PathBuf| {
-            Some((file.clone(), kubelet::setting(&fs::read_to_string(file).ok()?, kubelet::KEY)?))
-        };
-        files.filter_map(set).max().filter(|(_, last)| last != endpoint).map(|(file, _)| file)
+        let set =
+            |file: PathBuf| Some((kubelet::setting(&fs::read_to_string(&file).ok()?, kubelet::KEY)?, file));
+        let (last, file) = entries_with(&directory, "conf").into_iter().rev().find_map(set)?;
+        (last != endpoint).then_some(file)
     }
 
     /// Refuses a host on which d7y's settings cannot be written.
@@ -172,10 +171,7 @@ pub fn kubelet_reference(root: &Path, socket: &Path) -> Option<String> {
         None => KUBELET_CONFIGS.into_iter().chain(KUBELET_SETTINGS).map(|path| host.at(path)).collect(),
     };
     let mut files = places.clone();
-    for directory in places.iter().filter_map(|place| fs::read_dir(place).ok()) {
-        let entries = directory.flatten().map(|entry| entry.path());
-        files.extend(entries.filter(|path| path.extension().is_some_and(|extension| extension == "conf")));
-    }
+    files.extend(places.iter().flat_map(|place| entries_with(place, "conf")));
     files.retain(|file| fs::read_to_string(file).is_ok_and(|text| text.lines().any(names_socket)));
     files.first().map(|file| file.display().to_string())
 }
@@ -186,9 +182,8 @@ impl Host<'_> {
     fn plain(&self) -> Result<Layout, Unsupported> {
         let running = self.process("containerd").unwrap_or_default();
         let (config, copy) = self.config(flag(&running, "--config").or(flag(&running, "-c")));
-        let document = Document::parse(&fs::read_to_string(&config).unwrap_or_default());
-        let document = document.unwrap_or_else(|_| Document::empty());
-        let address = |path: &[&str]| document.get(path)?.as_str().filter(|address| !address.is_empty());
+        let document = Document::parse(&fs::read_to_string(&config).unwrap_or_default()).unwrap_or_default();
+        let address = |path: &[&str]| document.text(path).filter(|address| !address.is_empty());
         let socket = flag(&running, "--address")
             .or(address(&["grpc", "address"]))
             .or(address(&["plugins", "io.containerd.server.v1.grpc", "address"]))

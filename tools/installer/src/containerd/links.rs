@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+
+use crate::disk::{entries, missing_as_none};
 
 const DEFAULT: &str = "_default";
 
@@ -23,14 +24,10 @@ pub struct Link {
 impl Link {
     pub fn write(&self) -> Result<()> {
         let write = || {
-            match fs::remove_file(&self.path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            missing_as_none(fs::remove_file(&self.path))?;
             let (Some(target), Some(directory)) = (&self.target, self.path.parent()) else { return Ok(()) };
             fs::create_dir_all(directory)?;
-            std::os::unix::fs::symlink(target, &self.path)?;
-            io::Result::Ok(())
+            std::os::unix::fs::symlink(target, &self.path)
         };
         write().with_context(|| format!("cannot change the link {}", self.path.display()))
     }
@@ -62,14 +59,6 @@ pub fn registry_of(directory: &str) -> String {
         Some((host, port)) => format!("{host}:{port}"),
         None => directory.to_owned(),
     }
-}
-
-/// The paths in a directory, sorted. Empty if it cannot be read.
-pub fn entries(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
-    paths.sort_unstable();
-    paths
 }
 
 /// The links' paths and targets.

@@ -21,11 +21,11 @@ mod stanza;
 mod version;
 
 pub use api::Api;
-pub use document::Document;
+pub use document::{Change, Document};
 pub use drop_in::DropIn;
 pub use install::{
-    DEFAULT_CONFIG, Installation, Outcome, all_backups, back_up, cri_file, dump, file_to_replace,
-    make_image_fs, read, replace,
+    DEFAULT_CONFIG, Installation, all_backups, back_up, cri_file, dump, file_to_replace, make_image_fs, read,
+    replace,
 };
 pub use layout::{
     DockerService, Layout, Unsupported, check_system, kubelet_flags, kubelet_reference, loses_etc,

@@ -41,7 +41,7 @@ pub fn bypass(effective: &Document) -> Option<(&'static str, &'static str)> {
 
 /// The directory of containerd's image verifiers, unless it is empty.
 pub fn verifiers(effective: &Document) -> Option<PathBuf> {
-    let directory = effective.get(&VERIFIER_DIRECTORY)?.as_str()?;
+    let directory = effective.text(&VERIFIER_DIRECTORY)?;
     std::fs::read_dir(directory).ok()?.next().map(|_| directory.into())
 }
 

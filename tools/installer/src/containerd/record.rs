@@ -1,13 +1,13 @@
 //! `/etc/d7y/containerd.json`: what `d7y setup` has told containerd and the kubelet, so that it can be restored before they start.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
+use crate::disk::missing_as_none;
 
 /// Relative to the root directory.
 pub const RECORD: &str = "etc/d7y/containerd.json";
@@ -32,11 +32,8 @@ pub struct Record {
 impl Record {
     pub fn load(root: &Path) -> Result<Option<Self>> {
         let path = root.join(RECORD);
-        let parsed = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
-        };
-        parsed.map(Some).with_context(|| format!("cannot read {}", path.display()))
+        let parsed = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        missing_as_none(parsed).with_context(|| format!("cannot read {}", path.display()))
     }
 
     /// The containerd that d7y serves. On a host with several, the one that setup connected wins over the one that is detected.

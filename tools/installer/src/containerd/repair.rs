@@ -110,7 +110,7 @@ pub async fn keep(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<
     }
     let mut images = affected(api).await?;
     if which == Keep::Unused {
-        let in_use = images::in_use(api).await?;
+        let in_use = images::used_by(api, |_| true).await?;
         images.retain(|image| !image.is_among(&in_use) || image.is_only_here() || image.is_sandbox(settings));
     }
     // No pod can start until the sandbox image is copied.

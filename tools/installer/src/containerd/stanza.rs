@@ -1,6 +1,6 @@
 //! What containerd must be told about d7y, by the version of containerd and of its configuration file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use toml_edit::{Array, Item, Value};
@@ -57,23 +57,24 @@ pub struct Stanza {
 }
 
 /// Where containerd's CRI plugin finds mirrors, authorities and the like.
-#[derive(Debug, Default)]
-pub struct Registries<'a> {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Registries {
     /// In the form of certs.d.
-    pub directories: Vec<&'a Path>,
+    pub directories: Vec<PathBuf>,
     /// In tables of containerd's own file, as before there was certs.d.
     pub in_the_file: bool,
 }
 
-impl<'a> Registries<'a> {
+impl Registries {
     /// What the CRI plugin is told.
-    pub fn of(document: &'a Document) -> Self {
+    pub fn of(document: &Document) -> Self {
         let tables =
             [CRI_1, CRI_2].into_iter().filter_map(|plugin| document.get(&["plugins", plugin, "registry"]));
         let mut found = Self::default();
         for table in tables {
             let directories = table.get("config_path").and_then(Item::as_str).unwrap_or_default();
-            found.directories.extend(directories.split(':').filter(|path| !path.is_empty()).map(Path::new));
+            let directories = directories.split(':').filter(|path| !path.is_empty());
+            found.directories.extend(directories.map(PathBuf::from));
             let is_filled =
                 |key| table.get(key).and_then(Item::as_table_like).is_some_and(|table| !table.is_empty());
             found.in_the_file |= is_filled("mirrors") || is_filled("configs");
@@ -82,10 +83,11 @@ impl<'a> Registries<'a> {
     }
 
     /// The same, with all directories of a `config_path` that d7y has reduced to its first.
-    pub fn of_user(document: &'a Document) -> Self {
+    pub fn of_user(document: &Document) -> Self {
         let found = Self::of(document);
         let Some(own) = super::config_path::replaced(document) else { return found };
-        Self { directories: own.split(':').filter(|path| !path.is_empty()).map(Path::new).collect(), ..found }
+        let directories = own.split(':').filter(|path| !path.is_empty());
+        Self { directories: directories.map(PathBuf::from).collect(), ..found }
     }
 }
 
@@ -101,7 +103,7 @@ pub struct CriSettings {
 impl CriSettings {
     /// `effective` is the output of `containerd config dump`.
     pub fn of(effective: &Document) -> Self {
-        let text = |path: &[&str]| effective.get(path)?.as_str().filter(|text| !text.is_empty());
+        let text = |path: &[&str]| effective.text(path).filter(|text| !text.is_empty());
         let sandbox_image = text(&["plugins", CRI_2, "pinned_images", "sandbox"]).or(text(&[
             "plugins",
             CRI_1,
@@ -138,7 +140,7 @@ impl Stanza {
             root: absolute(root)?,
             platform: format!("linux/{}", architecture()?),
         };
-        Ok(stanza.beside(&Document::empty()))
+        Ok(stanza.beside(&Document::default()))
     }
 
     /// Adapts the stanza to the way in which a containerd with these settings pulls.
@@ -150,7 +152,7 @@ impl Stanza {
 
     /// For a file that d7y generates in each run. `active` has the settings with which containerd runs.
     pub fn with_timeouts_for(self, active: &Document) -> Self {
-        let is_raised = |key: &[&str; 2]| active.get(key).and_then(Item::as_str) == Some(SHIM_TIMEOUT);
+        let is_raised = |key: &[&str; 2]| active.text(key) == Some(SHIM_TIMEOUT);
         let is_new = active.get(PROXY).is_none();
         let raises_timeouts =
             SHIM_TIMEOUTS.iter().all(|key| is_raised(key) || (is_new && is_short(active, key)));
@@ -171,17 +173,15 @@ impl Stanza {
 
     /// The stanza as the whole of a file.
     pub fn alone(&self) -> String {
-        let mut document = Document::empty();
-        match self.apply(&mut document) {
-            Ok(()) => document.to_string(),
-            Err(error) => unreachable!("an empty document has nothing in the way: {error:#}"),
-        }
+        let mut document = Document::default();
+        self.apply(&mut document).expect("an empty document has nothing in the way");
+        document.to_string()
     }
 
     /// The stanza as a file that adds the plugin and leaves the choice of snapshotter alone.
     pub fn plugin_alone(&self) -> Result<String> {
         let mut document = Document::parse(&self.alone())?;
-        deselect(&mut document, &Document::empty())?;
+        deselect(&mut document, &Document::default())?;
         Ok(document.to_string())
     }
 
@@ -245,9 +245,9 @@ impl Stanza {
 
     /// Where containerd 1.x measures the images' file system, whether or not anything lies there: without the
     /// directory the kubelet reports a node without room for images.
-    pub fn image_fs_directory(&self, document: &Document) -> Option<std::path::PathBuf> {
-        let root = document.get(&["root"]).and_then(Item::as_str).unwrap_or("/var/lib/containerd");
-        (!self.is_2()).then(|| Path::new(root).join(format!("io.containerd.snapshotter.v1.{NAME}")))
+    pub fn image_fs_directory(&self, document: &Document, root_flag: Option<&Path>) -> Option<PathBuf> {
+        let root = root_flag.unwrap_or(Path::new(document.text(&["root"]).unwrap_or("/var/lib/containerd")));
+        (!self.is_2()).then(|| root.join(format!("io.containerd.snapshotter.v1.{NAME}")))
     }
 
     /// Where the CRI plugin is switched off: what else is.
@@ -310,10 +310,7 @@ impl Stanza {
 /// False for a timeout of at least [`SHIM_TIMEOUT`], and for one that cannot be parsed.
 fn is_short(document: &Document, key: &[&str]) -> bool {
     let parse = |text| humantime::parse_duration(text).ok();
-    document
-        .get(key)
-        .and_then(Item::as_str)
-        .is_none_or(|text| parse(text).is_some() && parse(text) < parse(SHIM_TIMEOUT))
+    document.text(key).is_none_or(|text| parse(text).is_some() && parse(text) < parse(SHIM_TIMEOUT))
 }
 
 /// The snapshotters that the CRI plugin uses by this configuration.
@@ -345,7 +342,7 @@ pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
         false => document.remove_tables(UNPACK, "snapshotter", NAME),
     }
     for key in &SHIM_TIMEOUTS {
-        if document.get(PROXY).is_some() && document.get(key).and_then(Item::as_str) == Some(SHIM_TIMEOUT) {
+        if document.get(PROXY).is_some() && document.text(key) == Some(SHIM_TIMEOUT) {
             document.restore(key, before)?;
         }
     }
@@ -364,13 +361,11 @@ fn full_names(document: &mut Document, key: &str) -> Result<()> {
     let Some(names) = document.get(&[key]).and_then(Item::as_array) else { return Ok(()) };
     let mut changed = Array::new();
     for name in names.iter().filter_map(Value::as_str) {
-        match name {
-            "cri" => changed.push(CRI_1),
-            whole if whole.starts_with("io.containerd.") => changed.push(whole),
-            other => bail!(
-                "{key} lists {other:?} by its short name from version 1; use the plugin's full name (see `ctr plugins ls`)"
-            ),
-        }
+        ensure!(
+            name == "cri" || name.starts_with("io.containerd."),
+            "{key} lists {name:?} by its short name from version 1; use the plugin's full name (see `ctr plugins ls`)"
+        );
+        changed.push(if name == "cri" { CRI_1 } else { name });
     }
     document.set(&[key], changed)
 }

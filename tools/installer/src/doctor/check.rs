@@ -1,7 +1,7 @@
 use std::fmt;
 use std::path::Path;
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 /// The name of the check that warns of images whose download is stuck.
 pub const IMAGES_AT_RISK: &str = "images.complete";
@@ -20,8 +20,9 @@ pub struct Check {
     pub mend: Option<Mend>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, strum_macros::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum State {
     Ok,
     /// Containers start, but something is slower, less safe or about to break.
@@ -31,25 +32,18 @@ pub enum State {
 }
 
 /// What mends a fault: never prose, so that it can be typed as it stands.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Mend {
-    Run(String),
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
+pub struct Mend {
+    text: String,
     /// On another machine.
-    RunOn {
-        host: String,
-        command: String,
-    },
-    /// A line of a configuration file, and how its reader hears of it.
-    Set {
-        line: String,
-        file: String,
-        then: String,
-    },
+    #[serde(skip)]
+    pub is_remote: bool,
 }
 
 impl Mend {
     pub fn run(command: impl Into<String>) -> Self {
-        Self::Run(command.into())
+        Self { text: command.into(), is_remote: false }
     }
 
     /// For a check that only root can make.
@@ -58,29 +52,20 @@ impl Mend {
     }
 
     /// `address` is host:port.
-    pub fn run_on(address: &str, command: impl Into<String>) -> Self {
+    pub fn run_on(address: &str, command: impl fmt::Display) -> Self {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        Self::RunOn { host: host.to_owned(), command: command.into() }
+        Self { text: format!("on {host}: {command}"), is_remote: true }
     }
 
-    pub fn set(line: impl Into<String>, file: &Path, then: impl Into<String>) -> Self {
-        Self::Set { line: line.into(), file: file.display().to_string(), then: then.into() }
+    /// A line of a configuration file, and how its reader hears of it.
+    pub fn set(line: impl fmt::Display, file: &Path, then: impl fmt::Display) -> Self {
+        Self::run(format!("set `{line}` in {}; {then}", file.display()))
     }
 }
 
 impl fmt::Display for Mend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Run(command) => f.write_str(command),
-            Self::RunOn { host, command } => write!(f, "on {host}: {command}"),
-            Self::Set { line, file, then } => write!(f, "set `{line}` in {file}; {then}"),
-        }
-    }
-}
-
-impl Serialize for Mend {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        f.write_str(&self.text)
     }
 }
 
@@ -95,15 +80,5 @@ impl Check {
 
     pub fn failed(name: &'static str, detail: impl Into<String>, mend: Mend) -> Self {
         Self { name, state: State::Failed, detail: detail.into(), mend: Some(mend) }
-    }
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Failed => "failed",
-        })
     }
 }

@@ -8,7 +8,7 @@ use anyhow::Result;
 use super::check::{Check, Mend, VERIFIERS};
 use super::machine::{Machine, PluginState};
 use super::settings::{Settings, is_forbidden};
-use super::{Args, DEFAULT_SNAPSHOTTER, hosts, kata, pods, storage, system};
+use super::{Args, DEFAULT_SNAPSHOTTER, daemons, hosts, kata, pods, storage, system};
 use crate::containerd::pulls::{self, DISABLE_ANNOTATIONS};
 use crate::containerd::{self, Document, NAME as PLUGIN, Registries, Stanza, UserNamespaces, Version};
 
@@ -150,7 +150,7 @@ fn verifiers(
         );
         let mend = match pulls::disable_annotations(version, effective) {
             Some(true) => install(args, settings),
-            _ => Mend::set(format!("{key} = {value}"), config, install(args, settings).to_string()),
+            _ => Mend::set(format!("{key} = {value}"), config, install(args, settings)),
         };
         return Some(Check::failed(VERIFIERS, detail, mend));
     }
@@ -176,7 +176,7 @@ fn registries(args: &Args, settings: &Settings, effective: &Document) -> Option<
     let found = Registries::of_user(effective);
     let own = &settings.peer.origin.certs_directory;
     let ours: Vec<_> = std::env::split_paths(own).collect();
-    if found.directories.iter().any(|directory| !ours.iter().any(|ours| ours == directory)) {
+    if found.directories.iter().any(|directory| !ours.contains(directory)) {
         let theirs = std::env::join_paths(&found.directories).unwrap_or_default();
         let theirs = Path::new(&theirs).display();
         let detail = format!(
@@ -215,18 +215,15 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
         let detail = format!("{path} should set {} = {new}{more}", first.key);
         return Ok(Check::failed(CONFIG, detail, install(args, settings)));
     }
-    let names = stanza.without_cri(&effective);
-    if let Some(others) = names {
+    if let Some(others) = stanza.without_cri(&effective) {
         let detail = format!("{path} disables the CRI plugin: Kubernetes cannot use this node");
         let line = format!("disabled_plugins = {others:?}");
         let mend = Mend::set(line, &args.containerd_config, "systemctl restart containerd");
         return Ok(Check::warning(CONFIG, detail, mend));
     }
-    if let Some(directory) = args.layout.as_ref().and_then(|layout| layout.data_directory.as_ref()) {
-        effective.set(&["root"], &*directory.to_string_lossy())?;
-    }
+    let root_flag = args.layout.as_ref().and_then(|layout| layout.data_directory.as_deref());
     let root = &settings.snapshotter.root_directory;
-    let measured = stanza.image_fs_directory(&effective).filter(|directory| !is_forbidden(directory));
+    let measured = stanza.image_fs_directory(&effective, root_flag).filter(|path| !is_forbidden(path));
     let problem = measured.and_then(|directory| image_fs(&directory, root));
     Ok(problem.unwrap_or_else(|| Check::ok(CONFIG, format!("{path} selects d7y"))))
 }
@@ -269,24 +266,19 @@ fn install(args: &Args, settings: &Settings) -> Mend {
 /// The configuration is read at the start: a running containerd may know nothing of it yet.
 fn running(socket: &Path, plugin: Result<PluginState>, unit: &str) -> Check {
     let shown = socket.display();
-    match plugin {
+    let (detail, mend) = match plugin {
         Ok(PluginState::Loaded) => {
-            Check::ok(RUNNING, format!("containerd at {shown} has loaded the plugin {PLUGIN}"))
+            return Check::ok(RUNNING, format!("containerd at {shown} has loaded the plugin {PLUGIN}"));
         }
-        Ok(PluginState::Broken(why)) => Check::failed(
-            RUNNING,
+        Ok(PluginState::Broken(why)) => (
             format!("containerd's plugin {PLUGIN} failed: {why}"),
             Mend::run(format!("systemctl restart d7y-snapshotter {unit}")),
         ),
-        Ok(PluginState::Missing) => Check::failed(
-            RUNNING,
+        Ok(PluginState::Missing) => (
             format!("containerd at {shown} runs without the plugin {PLUGIN}"),
             Mend::run(format!("systemctl restart {unit}")),
         ),
-        Err(error) => Check::failed(
-            RUNNING,
-            format!("no containerd answers at {shown}: {error:#}"),
-            Mend::run(format!("systemctl start {unit} || journalctl -u {unit} -n 20")),
-        ),
-    }
+        Err(error) => (format!("no containerd answers at {shown}: {error:#}"), daemons::start(unit)),
+    };
+    Check::failed(RUNNING, detail, mend)
 }

@@ -72,6 +72,6 @@ async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
 }
 
 /// A daemon that cannot start says why in its log.
-fn start(unit: &str) -> Mend {
+pub fn start(unit: &str) -> Mend {
     Mend::run(format!("systemctl start {unit} || journalctl -u {unit} -n 20"))
 }

@@ -9,6 +9,7 @@ use super::machine::Machine;
 use super::scratch::Scratch;
 use super::settings::Settings;
 use super::system;
+use crate::containerd::Version;
 
 const NAME: &str = "kernel.erofs";
 /// The file system must take whiteouts and give EROFS pages of its own.
@@ -62,18 +63,12 @@ fn erofs(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> Chec
 
 fn way_to_erofs(settings: &Settings, machine: &impl Machine, kernel: &FileBackedErofs) -> Mend {
     let release = machine.read(system::RELEASE_FILE);
+    let version = machine.read(system::KERNEL_FILE).parse::<Version>();
+    let mounts_files = version.is_ok_and(|version| (version.major, version.minor) >= (6, 12));
     match kernel {
         FileBackedErofs::FileSystemRefuses(_) => settings.set_snapshotter(ROOT_ELSEWHERE),
         // An older kernel's module would not mount files.
-        FileBackedErofs::NoModule if is_6_12_or_newer(&machine.read(system::KERNEL_FILE)) => {
-            system::erofs_module(&release)
-        }
+        FileBackedErofs::NoModule if mounts_files => system::erofs_module(&release),
         _ => system::newer_kernel(&release, &settings.snapshotter_file),
     }
-}
-
-fn is_6_12_or_newer(version: &str) -> bool {
-    let mut numbers =
-        version.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse::<u32>().ok());
-    (numbers.next().flatten(), numbers.next().flatten()) >= (Some(6), Some(12))
 }

@@ -5,6 +5,7 @@ use std::io;
 use anyhow::Result;
 use d7y_fuse::mounts::IdMappedMounts;
 use d7y_snapshotter::config::DriverChoice;
+use rustix::io::Errno;
 
 use super::check::{Check, Mend};
 use super::driver::{self, ROOT_ELSEWHERE};
@@ -60,8 +61,8 @@ fn overlay(settings: &Settings, tried: Result<()>) -> Check {
     let Err(error) = tried else {
         return Check::ok("kernel.overlayfs", "overlayfs works on this file system");
     };
-    let causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    let mend = match causes.filter_map(io::Error::raw_os_error).any(is_unknown_file_system) {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let mend = match causes.any(|cause| Errno::from_io_error(cause) == Some(Errno::NODEV)) {
         true => Mend::run("modprobe overlay"),
         false => settings.set_snapshotter(ROOT_ELSEWHERE),
     };
@@ -69,19 +70,13 @@ fn overlay(settings: &Settings, tried: Result<()>) -> Check {
 }
 
 fn other_owners(found: Option<&IdMappedMounts>) -> Check {
-    const NAME: &str = "kernel.idmap";
-    match found {
-        Some(IdMappedMounts::Work) => {
-            Check::ok(NAME, "idmapped mounts work, so containers with user namespaces start lazily")
-        }
+    let detail = match found {
+        Some(IdMappedMounts::Work) => "idmapped mounts work, so containers with user namespaces start lazily",
         // Said by containerd.config, if containerd takes it for anything else.
         Some(IdMappedMounts::Refused(why)) => {
-            Check::ok(NAME, format!("{why}: containerd copies images for containers with user namespaces"))
+            &format!("{why}: containerd copies images for containers with user namespaces")
         }
-        None => Check::ok(NAME, "idmapped mounts were not checked"),
-    }
-}
-
-fn is_unknown_file_system(os_error: i32) -> bool {
-    os_error == rustix::io::Errno::NODEV.raw_os_error()
+        None => "idmapped mounts were not checked",
+    };
+    Check::ok("kernel.idmap", detail)
 }

@@ -177,13 +177,10 @@ impl Machine for ThisMachine {
             anyhow::Ok(answer.into_inner().plugins)
         };
         let plugins = tokio::time::timeout(PATIENCE, asked).await.context("no answer")??;
-        let found = plugins.into_iter().find(|plugin| plugin.id == PLUGIN);
-        Ok(match found {
+        Ok(match plugins.into_iter().find(|plugin| plugin.id == PLUGIN).map(|plugin| plugin.init_err) {
             None => PluginState::Missing,
-            Some(plugin) => match plugin.init_err {
-                Some(error) => PluginState::Broken(error.message),
-                None => PluginState::Loaded,
-            },
+            Some(Some(error)) => PluginState::Broken(error.message),
+            Some(None) => PluginState::Loaded,
         })
     }
 }

@@ -1,29 +1,21 @@
 //! Whether the manager answers, and what it says of the cluster.
 
+use std::path::Path;
+
 use d7y_identity::Identity;
-use d7y_manager_client::AskError;
+use d7y_manager_client::{AskError, Discovered};
 use tokio::time::timeout;
 
 use super::check::{Check, Mend};
 use super::network::PATIENCE;
 use super::settings::Settings;
 
-/// What the manager said.
-#[derive(Debug, Default)]
-pub struct Answer {
-    /// None when nobody is configured to be asked.
-    pub check: Option<Check>,
-    /// host:port; of an earlier answer when there is none now.
-    pub schedulers: Vec<String>,
-    pub seeds: Vec<String>,
-}
-
-/// Nothing on the node waits for the manager, so that its faults are warnings.
-pub async fn ask(settings: &Settings, identity: &Identity) -> Answer {
+/// Nothing on the node waits for the manager, so that its faults are warnings. Without an answer, the cluster is that of an earlier one.
+pub async fn ask(settings: &Settings, identity: &Identity) -> Option<(Check, Discovered)> {
     let config = &settings.peer;
     let manager = &config.manager;
     if !manager.is_set() {
-        return Answer::default();
+        return None;
     }
     let address = &manager.address;
     let asked = timeout(PATIENCE, d7y_manager_client::ask(&config.asking(identity))).await;
@@ -43,7 +35,8 @@ pub async fn ask(settings: &Settings, identity: &Identity) -> Answer {
                 true => Check::warning("manager", detail, scheduler_to_join(address)),
                 false => Check::ok("manager", detail),
             };
-            Answer { check: Some(check), schedulers: found.schedulers, seeds: found.seeds }
+            let (schedulers, seeds) = (found.schedulers, found.seeds);
+            Some((check, Discovered { schedulers, seeds, ..Discovered::default() }))
         }
         Err(problem) => {
             let mend = match &problem {
@@ -51,20 +44,12 @@ pub async fn ask(settings: &Settings, identity: &Identity) -> Answer {
                 AskError::Other(_) => Mend::run_on(address, "systemctl start d7y-manager"),
             };
             let kept = d7y_manager_client::kept(&config.discovered_file());
-            let check = Check::warning("manager", format!("{address}: {problem}"), mend);
-            Answer { check: Some(check), schedulers: kept.schedulers, seeds: kept.seeds }
+            Some((Check::warning("manager", format!("{address}: {problem}"), mend), kept))
         }
     }
 }
 
 fn scheduler_to_join(manager: &str) -> Mend {
-    Mend::RunOn {
-        host: "the scheduler's host".into(),
-        command: Mend::set(
-            format!("manager.address: {manager}"),
-            std::path::Path::new("/etc/d7y/scheduler.yaml"),
-            "systemctl restart d7y-scheduler",
-        )
-        .to_string(),
-    }
+    let (line, file) = (format!("manager.address: {manager}"), Path::new("/etc/d7y/scheduler.yaml"));
+    Mend::run_on("the scheduler's host", Mend::set(line, file, "systemctl restart d7y-scheduler"))
 }

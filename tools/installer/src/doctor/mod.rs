@@ -102,7 +102,7 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
 /// The chart runs the manager, the schedulers and the seeds as pods, which have no units to start.
 fn advise_kubectl(checks: &mut [Check]) {
     for check in checks.iter_mut().filter(|check| is_of_the_cluster(check.name)) {
-        if matches!(check.mend, Some(Mend::RunOn { .. })) {
+        if check.mend.as_ref().is_some_and(|mend| mend.is_remote) {
             check.mend = Some(Mend::run("kubectl get pods -A -o wide -l app.kubernetes.io/name=d7y"));
         }
     }
@@ -170,22 +170,17 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
             Mend::run("journalctl -u d7y-uninstall"),
         ));
     } else {
-        checks.extend(examine_cluster(&settings, machine).await);
+        let (identity, secret) = cluster::check(&settings, machine.now()).await;
+        let is_shut_out = [Some(cluster::join_again(&settings)), Some(Mend::sudo())].contains(&secret.mend);
+        checks.push(secret);
+        // The others would cut it off, and be blamed for that.
+        if !is_shut_out {
+            checks.extend(network::check(&settings, &identity, machine).await);
+        }
     }
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);
     if let Err(error) = note::leave(&d7y_peer::doctor_file(&settings.peer), &checks, machine.now()) {
         eprintln!("d7y: failed to save the check results that the manager's web console shows: {error}");
-    }
-    checks
-}
-
-async fn examine_cluster(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
-    let (identity, secret) = cluster::check(settings, machine.now()).await;
-    let is_shut_out = [Some(cluster::join_again(settings)), Some(Mend::sudo())].contains(&secret.mend);
-    let mut checks = vec![secret];
-    // The others would cut it off, and be blamed for that.
-    if !is_shut_out {
-        checks.extend(network::check(settings, &identity, machine).await);
     }
     checks
 }

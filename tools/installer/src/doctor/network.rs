@@ -7,6 +7,7 @@ use std::time::Duration;
 use d7y_command::http;
 use d7y_command::table::counted;
 use d7y_identity::{Component, Identity};
+use d7y_manager_client::Discovered;
 use d7y_peer::Config;
 use d7y_peer::status::{GossipView, RiskView, StatusView, UnsharedView};
 use d7y_types::registry_host;
@@ -29,7 +30,8 @@ pub async fn check(settings: &Settings, identity: &Identity, machine: &impl Mach
     if running.is_some() {
         checks.extend(super::disk_speed::check(settings).await);
     }
-    let manager::Answer { check, schedulers, seeds } = manager::ask(settings, identity).await;
+    let (check, found) = manager::ask(settings, identity).await.unzip();
+    let Discovered { schedulers, seeds, .. } = found.unwrap_or_default();
     checks.extend(check);
     let configured = Vec::from_iter(config.scheduler.addresses().map(str::to_owned));
     let schedulers = if configured.is_empty() { schedulers } else { configured };

@@ -48,11 +48,11 @@ impl Settings {
 
     /// A key of the peer's that takes a restart.
     pub fn set_peer(&self, line: impl Into<String>) -> Mend {
-        Mend::set(line, &self.peer_file, "systemctl restart d7y-peer")
+        Mend::set(line.into(), &self.peer_file, "systemctl restart d7y-peer")
     }
 
     pub fn set_snapshotter(&self, line: impl Into<String>) -> Mend {
-        Mend::set(line, &self.snapshotter_file, "systemctl restart d7y-snapshotter")
+        Mend::set(line.into(), &self.snapshotter_file, "systemctl restart d7y-snapshotter")
     }
 }
 

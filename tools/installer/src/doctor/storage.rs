@@ -9,8 +9,9 @@ use d7y_store::{RESERVE_BYTES, StoreError};
 
 use super::check::{Check, Mend};
 use super::frozen::WriteProbe;
-use super::machine::{Machine, Space};
+use super::machine::Machine;
 use super::settings::Settings;
+use crate::disk::real_path;
 use crate::installed::Data;
 
 /// Below this a node soon fetches without keeping.
@@ -21,20 +22,12 @@ const LITTLE_INODES_PERCENT: u64 = 2;
 pub fn check(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
     let directory = &settings.peer.store.directory;
     let mut checks = vec![layout(directory), writable(settings, machine)];
-    let existing = existing(directory);
-    match machine.space(existing) {
-        Ok(space) => {
-            checks.push(room("disk.store", existing, space, || free_space(existing)));
-            checks.push(limit(settings, space));
-        }
-        Err(error) => checks.push(unknown("disk.store", existing, &error)),
-    }
+    let store = existing(directory);
+    checks.push(room("disk.store", store, machine, free_space(store)));
+    checks.extend(machine.space(store).map(|space| limit(settings, space.size_bytes)));
     if settings.mounts() {
-        let existing = self::existing(&settings.snapshotter.root_directory);
-        checks.push(match machine.space(existing) {
-            Ok(space) => room("disk.snapshots", existing, space, || Mend::run("crictl rmi --prune")),
-            Err(error) => unknown("disk.snapshots", existing, &error),
-        });
+        let snapshots = existing(&settings.snapshotter.root_directory);
+        checks.push(room("disk.snapshots", snapshots, machine, Mend::run("crictl rmi --prune")));
     }
     checks
 }
@@ -74,7 +67,7 @@ pub fn beside(settings: &Settings, machine: &impl Machine, containerd: &Path) ->
     if machine.device(containerd)? == system {
         return None;
     }
-    let real = std::fs::canonicalize(containerd).unwrap_or_else(|_| containerd.to_owned());
+    let real = real_path(containerd);
     let (mut directories, mut lines, mut values) = (Vec::new(), Vec::new(), Vec::new());
     for (data, directory, file, section) in [
         (Data::Store, &settings.peer.store.directory, &settings.peer_file, "peer"),
@@ -113,12 +106,11 @@ fn layout(directory: &Path) -> Check {
         Ok(false) => return Check::ok(NAME, format!("{shown} will be created at the peer's first start")),
         Err(error) => error,
     };
-    let mend = match &error {
-        StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-            return Check::warning(NAME, format!("not checked: only root can read {shown}"), Mend::sudo());
-        }
-        _ => Mend::run(format!("systemctl stop d7y-peer; mv {shown} {shown}.old; systemctl start d7y-peer")),
-    };
+    if matches!(&error, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied) {
+        return Check::warning(NAME, format!("not checked: only root can read {shown}"), Mend::sudo());
+    }
+    let mend =
+        Mend::run(format!("systemctl stop d7y-peer; mv {shown} {shown}.old; systemctl start d7y-peer"));
     Check::failed(NAME, format!("{:#}", anyhow::Error::from(error)), mend)
 }
 
@@ -152,14 +144,21 @@ fn writable(settings: &Settings, machine: &impl Machine) -> Check {
     }
 }
 
-fn room(name: &'static str, existing: &Path, space: Space, more: impl Fn() -> Mend) -> Check {
+fn room(name: &'static str, existing: &Path, machine: &impl Machine, more: Mend) -> Check {
     let shown = existing.display();
+    let space = match machine.space(existing) {
+        Ok(space) => space,
+        Err(error) => {
+            let mend = Mend::run(format!("findmnt -T {shown}; dmesg | tail"));
+            return Check::failed(name, format!("{shown}: {error}"), mend);
+        }
+    };
     let detail = format!("{} free at {shown}", amount(space.free_bytes));
     if space.free_bytes < RESERVE_BYTES {
-        return Check::failed(name, format!("{detail}: reads continue, but nothing is cached"), more());
+        return Check::failed(name, format!("{detail}: reads continue, but nothing is cached"), more);
     }
     if space.free_bytes < LITTLE_BYTES {
-        return Check::warning(name, detail, more());
+        return Check::warning(name, detail, more);
     }
     if space.inodes > 0
         && space.inodes_free.saturating_mul(100) < space.inodes.saturating_mul(LITTLE_INODES_PERCENT)
@@ -170,32 +169,24 @@ fn room(name: &'static str, existing: &Path, space: Space, more: impl Fn() -> Me
     Check::ok(name, detail)
 }
 
-fn unknown(name: &'static str, existing: &Path, error: &io::Error) -> Check {
-    let shown = existing.display();
-    Check::failed(name, format!("{shown}: {error}"), Mend::run(format!("findmnt -T {shown}; dmesg | tail")))
-}
-
 /// A limit that the disk cannot hold is never reached: then the full disk evicts, and hits its neighbours too.
-fn limit(settings: &Settings, space: Space) -> Check {
+fn limit(settings: &Settings, size_bytes: u64) -> Check {
     const NAME: &str = "store.limit";
-    let limit_bytes = settings.peer.store.limit_on(space.size_bytes);
+    let limit_bytes = settings.peer.store.limit_on(size_bytes);
     let detail = format!(
         "store.limit is {}, and the file system's size is {}",
         amount(limit_bytes),
-        amount(space.size_bytes)
+        amount(size_bytes)
     );
-    match limit_bytes > space.size_bytes {
-        true => Check::warning(NAME, detail, lower_limit(settings, space)),
-        false => Check::ok(NAME, detail),
+    if limit_bytes <= size_bytes {
+        return Check::ok(NAME, detail);
     }
-}
-
-/// Half of what holds now: the peer evicts down to it as soon as it hears of it.
-fn lower_limit(settings: &Settings, space: Space) -> Mend {
-    let half_bytes = settings.peer.store.limit_on(space.size_bytes).min(space.size_bytes) / 2;
+    // Half of what holds now: the peer evicts down to it as soon as it hears of it.
+    let half_bytes = size_bytes / 2;
     let half = match half_bytes >> 30 {
         0 => ByteSize::mib((half_bytes >> 20).max(1)),
         gib => ByteSize::gib(gib),
     };
-    Mend::set(format!("store.limit: {half}"), &settings.peer_file, "systemctl reload d7y-peer")
+    let mend = Mend::set(format!("store.limit: {half}"), &settings.peer_file, "systemctl reload d7y-peer");
+    Check::warning(NAME, detail, mend)
 }

@@ -52,21 +52,15 @@ fn untrusted(settings: &Settings, known: &[String], running: Option<&StatusView>
     let is_known = |key: &str| known.iter().any(|known| known.eq_ignore_ascii_case(key));
     let seed = met.iter().find(|seed| !is_known(&seed.public_key)).or(met.first())?;
     let (address, key) = (&seed.address, &seed.public_key);
-    Some(match is_known(key) {
-        true => Check::warning(
-            NAME,
-            format!("{key} is trusted now, but the running peer was started without it"),
-            Mend::run(RESTART),
-        ),
-        false => Check::warning(
-            NAME,
-            format!(
-                "{address} signs indexes with {key}, which this node does not trust, so it indexes each layer itself; if the \
-                 seed cannot have the cluster's key, list its key under indexTrust.publicKeys"
-            ),
-            Mend::run_on(address, fetch_key(settings).to_string()),
-        ),
-    })
+    if is_known(key) {
+        let detail = format!("{key} is trusted now, but the running peer was started without it");
+        return Some(Check::warning(NAME, detail, Mend::run(RESTART)));
+    }
+    let detail = format!(
+        "{address} signs indexes with {key}, which this node does not trust, so it indexes each layer itself; if the \
+         seed cannot have the cluster's key, list its key under indexTrust.publicKeys"
+    );
+    Some(Check::warning(NAME, detail, Mend::run_on(address, fetch_key(settings))))
 }
 
 fn fetch_key(settings: &Settings) -> Mend {

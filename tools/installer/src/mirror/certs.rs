@@ -9,8 +9,9 @@ use anyhow::{Context, Result};
 use toml_edit::{Array, DocumentMut, Value};
 
 use super::{HEADING, url};
-use crate::containerd::links::{entries, registry_of};
+use crate::containerd::links::registry_of;
 use crate::containerd::read;
+use crate::disk::entries;
 
 const DEFAULT: &str = "_default";
 const HOSTS: &str = "hosts.toml";

@@ -20,7 +20,6 @@ use super::pods::Pods;
 use super::removal::Removal;
 use super::state::State;
 use super::status::{CLOSED_TAINT, RETRY, Status, installed_revision};
-use crate::kubernetes::release::Release;
 
 /// The interval at which a resting agent checks that the daemons run.
 const PULSE_EVERY: Duration = Duration::from_secs(5);
@@ -46,7 +45,6 @@ pub struct Options {
 }
 
 pub struct Agent<'a> {
-    release: &'a Release,
     membership: Membership<'a>,
     status: Status<'a>,
     options: &'a Options,
@@ -67,13 +65,8 @@ struct Service<'a> {
 }
 
 impl<'a> Agent<'a> {
-    pub fn new(
-        release: &'a Release,
-        membership: Membership<'a>,
-        status: Status<'a>,
-        options: &'a Options,
-    ) -> Self {
-        Self { release, membership, status, options, changing: Mutex::default() }
+    pub fn new(membership: Membership<'a>, status: Status<'a>, options: &'a Options) -> Self {
+        Self { membership, status, options, changing: Mutex::default() }
     }
 
     /// Runs until a signal arrives. The host's daemons keep running after that.
@@ -84,16 +77,16 @@ impl<'a> Agent<'a> {
             drop(self.changing.lock().await);
             anyhow::Ok(())
         };
-        let removal = Removal::new(self.release, &self.membership, &self.status, self.seat());
+        let removal = Removal::new(&self.membership, &self.status, self.seat());
         let work = async {
             loop {
-                self.run_until(self.release.wait_for_uninstall(), self.serve(check_interval)).await;
+                self.run_until(self.status.release().wait_for_uninstall(), self.serve(check_interval)).await;
                 let uninstall = self.status.persist(|| removal.run(self.startup_taints(), &self.changing));
                 // `kubectl apply` starts the agents before the Job that withdraws an earlier release's request.
-                self.run_until(self.release.wait_for_withdrawal(), uninstall).await;
+                self.run_until(self.status.release().wait_for_withdrawal(), uninstall).await;
             }
         };
-        let pods = Pods::new(self.release.client(), &self.status);
+        let pods = Pods::new(&self.status);
         tokio::select! {
             biased;
             result = signal => result,
@@ -118,7 +111,7 @@ impl<'a> Agent<'a> {
         let service = Service {
             agent: self,
             converger: Converger::new(self.seat(), times),
-            installer: Installer::new(self.release, &self.membership, &self.status, &self.options.settings),
+            installer: Installer::new(&self.membership, &self.status, &self.options.settings),
             began: Instant::now(),
             backoff: Backoff::new(RETRY.0, RETRY.1),
             pulse: self.pulse().await,
@@ -174,7 +167,8 @@ impl Service<'_> {
     }
 
     async fn step(&mut self) -> Result<()> {
-        let Agent { release, status, options, .. } = self.agent;
+        let Agent { status, options, .. } = self.agent;
+        let release = status.release();
         let (node, leases) = tokio::try_join!(status.node(), leases::list(release))?;
         let facts = Facts {
             // A new Node may have the label from its pool's template.

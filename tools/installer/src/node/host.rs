@@ -10,13 +10,13 @@ use anyhow::{Context, Result};
 use d7y_chassis::durable::{self, Readers};
 use d7y_command::http;
 use d7y_snapshotter::volumes::STAND_IN_UNIT;
-use serde::Deserialize;
 use serde_json::Value;
 use tokio::process::Command;
 
 use crate::containerd::mounts::takes_programs;
 use crate::containerd::{Record, Stage, Unsupported, check_system};
 use crate::installed::State as SetupState;
+use crate::setup::report::{Outcome, Report};
 use crate::setup::{PROGRAM_DIRECTORIES, SAVED_SETTINGS};
 
 /// The host's file system, as a pod with `hostPID` sees it.
@@ -38,19 +38,6 @@ const DOCTOR_TIMEOUT: Duration = Duration::from_secs(300);
 const RESTART_TIME: Duration = Duration::from_secs(3);
 const PEER_STATUS_PORT: u16 = 4002;
 
-/// The output of `d7y setup node -o json` and `d7y uninstall -o json`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Report {
-    outcome: String,
-    changed: bool,
-    restarted: Vec<String>,
-    moves_store: bool,
-    rolled_back: bool,
-    message: String,
-    warnings: Vec<String>,
-}
-
 /// A directory on the host for the daemons' settings, and for a copy of this image's programs. It is removed when it is dropped.
 pub struct Staging {
     path: &'static str,
@@ -69,28 +56,14 @@ pub struct Pulse {
     lacks_peer: bool,
 }
 
+/// What the agent reads in the output of `d7y setup node -o json` and `d7y uninstall -o json`.
 impl Report {
-    /// A failure before any change.
-    pub fn failed(error: &anyhow::Error) -> Self {
-        Self {
-            outcome: if error.is::<Unsupported>() { "unsupported" } else { "failed" }.to_owned(),
-            message: format!("{error:#}"),
-            rolled_back: true,
-            ..Self::default()
-        }
-    }
-
     pub fn is_unsupported(&self) -> bool {
-        self.outcome == "unsupported"
+        self.outcome == Outcome::Unsupported
     }
 
     pub fn has_failed(&self) -> bool {
-        self.outcome == "failed"
-    }
-
-    /// After a dry run, returns true if the real run will change the host.
-    pub fn has_changes(&self) -> bool {
-        self.changed && !self.has_failed() && !self.is_unsupported()
+        self.outcome == Outcome::Failed
     }
 
     /// Whether the run restarts containerd or the kubelet, or stops the peer to move its store.
@@ -107,17 +80,9 @@ impl Report {
         self.changed || self.has_left_changes()
     }
 
-    pub fn is_rolled_back(&self) -> bool {
-        self.has_failed() && self.rolled_back
-    }
-
     /// After a real run, returns true if the host may differ from before. A run that was killed does not report its changes.
     pub fn has_left_changes(&self) -> bool {
         (self.changed || self.has_failed()) && !self.rolled_back
-    }
-
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
     }
 
     pub fn message(&self) -> String {
@@ -189,8 +154,11 @@ impl Staging {
                 format!("`d7y {}` ended with {}; see the agent's log", arguments[0], output.status)
             })
         };
-        let rolled_back = arguments.contains(&"--dry-run");
-        report.await.unwrap_or_else(|error| Report { rolled_back, ..Report::failed(&error) })
+        report.await.unwrap_or_else(|error| {
+            let mut failed = Report::failed(&error);
+            failed.rolled_back = arguments.contains(&"--dry-run");
+            failed
+        })
     }
 }
 
@@ -411,12 +379,13 @@ mod tests {
     #[test]
     fn a_failure_leaves_changes_unless_it_is_rolled_back() {
         for (outcome, changed, rolled_back, expected) in [
-            ("failed", true, false, true),
-            ("failed", false, false, true),
-            ("failed", true, true, false),
-            ("unsupported", false, true, false),
+            (Outcome::Failed, true, false, true),
+            (Outcome::Failed, false, false, true),
+            (Outcome::Failed, true, true, false),
+            (Outcome::Unsupported, false, true, false),
         ] {
-            let report = Report { outcome: outcome.into(), changed, rolled_back, ..Report::default() };
+            let mut report = Report::new(false);
+            (report.outcome, report.changed, report.rolled_back) = (outcome, changed, rolled_back);
             assert_eq!(report.has_left_changes(), expected, "{report:?}");
         }
     }

@@ -1,6 +1,7 @@
 //! Compares the host with the release's settings by a dry run of `d7y setup node`, and then runs it.
 
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -10,12 +11,12 @@ use serde_json::Value;
 
 use super::admission;
 use super::converge::{Host, Run};
-use super::host::{self, ProgramsStamp, Report, Staging};
+use super::host::{self, ProgramsStamp, Staging};
 use super::membership::{self, Membership, Owner};
 use super::state::State;
 use super::status::Status;
-use crate::kubernetes::release::Release;
 use crate::setup::overlay;
+use crate::setup::report::Report;
 
 pub const OTHER_SECRET: &str =
     "d7y was installed on this host with another cluster's secret. Run `d7y uninstall` on it first.";
@@ -28,18 +29,17 @@ const SCHEDULER_POLL: Duration = Duration::from_secs(1);
 #[derive(clap::Args, Debug)]
 pub struct DaemonSettings {
     /// The peer's settings
-    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_json)]
+    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = Value::from_str)]
     peer_config: Value,
     /// YAML file with further settings of the peer, which take precedence
     #[arg(long, value_name = "PATH")]
     peer_config_file: Option<PathBuf>,
     /// The snapshotter's settings
-    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_json)]
+    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = Value::from_str)]
     snapshotter_config: Value,
 }
 
 pub struct Installer<'a> {
-    release: &'a Release,
     membership: &'a Membership<'a>,
     status: &'a Status<'a>,
     settings: &'a DaemonSettings,
@@ -62,21 +62,16 @@ struct PreparedSetup {
 }
 
 impl<'a> Installer<'a> {
-    pub fn new(
-        release: &'a Release,
-        membership: &'a Membership<'a>,
-        status: &'a Status<'a>,
-        settings: &'a DaemonSettings,
-    ) -> Self {
+    pub fn new(membership: &'a Membership<'a>, status: &'a Status<'a>, settings: &'a DaemonSettings) -> Self {
         let (installed, is_settled, new_key, prepared, disconnected) = Default::default();
-        Self { release, membership, status, settings, installed, is_settled, new_key, prepared, disconnected }
+        Self { membership, status, settings, installed, is_settled, new_key, prepared, disconnected }
     }
 
     /// Changes nothing on the host but the staging directory.
     pub async fn inspect(&mut self, node: &Value) -> Result<Host> {
         (self.prepared, self.disconnected) = (None, None);
         self.status.announce().await?;
-        ensure!(!self.release.is_uninstalling().await?, "the release is being uninstalled");
+        ensure!(!self.status.release().is_uninstalling().await?, "the release is being uninstalled");
         if !host::has_systemd() {
             return Ok(Host::Unsupported(
                 "This host does not run systemd. Use the chart's mirror mode.".into(),
@@ -111,7 +106,7 @@ impl<'a> Installer<'a> {
             self.join().await?;
         }
         self.prepared = Some(setup);
-        match plan.has_changes() || self.new_key.is_some() {
+        match plan.changed || self.new_key.is_some() {
             true => Ok(Host::Differs { restarts_runtime: plan.restarts_runtime() }),
             false => self.diagnose(node).await,
         }
@@ -127,7 +122,7 @@ impl<'a> Installer<'a> {
         };
         // The uninstall may also have finished while `d7y setup` waited for its lock.
         ensure!(!(report.has_failed() && setup.is_removed()), "{REMOVED_MEANWHILE}");
-        if report.is_rolled_back() && !setup.had_key {
+        if report.has_failed() && report.rolled_back && !setup.had_key {
             host::remove_keys(index_key.is_some());
         }
         let has_succeeded = !report.has_failed() && !report.is_unsupported();
@@ -137,7 +132,7 @@ impl<'a> Installer<'a> {
         if (has_succeeded || report.has_left_changes()) && !is_installed(node) {
             self.status.mark_installed().await;
         }
-        for warning in report.warnings() {
+        for warning in &report.warnings {
             self.status.warn("SetupWarning", warning).await;
         }
         Ok(Run {
@@ -295,8 +290,4 @@ fn write_keys(key: Option<&str>, index_key: Option<&str>) -> Result<()> {
     }
     key.map_or(Ok(()), host::write_key)?;
     index_key.map_or(Ok(()), host::write_index_key)
-}
-
-fn parse_json(text: &str) -> Result<Value> {
-    Ok(serde_json::from_str(text)?)
 }

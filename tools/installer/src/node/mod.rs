@@ -69,12 +69,11 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         let listener = listener.with_context(|| format!("cannot listen on {}", args.listen))?;
         let registry = metrics::registry(DaemonName::new("d7y-node"), env!("CARGO_PKG_VERSION"));
         metrics::serve(&tasks, vec![listener], Arc::new(registry), health.clone());
+        let status = status::Status::new(&release, &args.node, health.clone());
         if let Some(key_file) = &args.mirror {
-            let status = status::Status::new(release.client(), &args.node, health.clone());
             return mirror::run(args, &membership, &status, key_file, &health).await;
         }
-        let status = status::Status::new(release.client(), &args.node, health);
-        agent::Agent::new(&release, membership, status, &args.options).run(args.check_interval).await
+        agent::Agent::new(membership, status, &args.options).run(args.check_interval).await
     })?;
     Ok(ExitCode::SUCCESS)
 }

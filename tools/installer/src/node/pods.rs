@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use d7y_kubernetes::{Client, is_node_name};
+use d7y_kubernetes::is_node_name;
 use d7y_snapshotter::agent::{self, COMPLETE_IMAGES, Needs, Request, SOCKET, SlowContainer, VolumeEvent};
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
@@ -25,15 +25,14 @@ const MAX_REQUESTS: usize = 32;
 const RETRY: Duration = Duration::from_secs(5);
 
 pub struct Pods<'a> {
-    client: &'a Client,
     status: &'a Status<'a>,
     /// The times of the recent Events, by their subject and reason.
     recorded: RefCell<HashMap<(String, &'static str), Instant>>,
 }
 
 impl<'a> Pods<'a> {
-    pub fn new(client: &'a Client, status: &'a Status<'a>) -> Self {
-        Self { client, status, recorded: RefCell::default() }
+    pub fn new(status: &'a Status<'a>) -> Self {
+        Self { status, recorded: RefCell::default() }
     }
 
     /// Never returns.
@@ -64,7 +63,8 @@ impl<'a> Pods<'a> {
                 ensure!(is_node_name(&namespace) && is_node_name(&pod), "{namespace}/{pod} is no pod's name");
                 let namespace = format!("/api/v1/namespaces/{namespace}");
                 let pod = format!("{namespace}/pods/{pod}");
-                let (namespace, pod) = tokio::try_join!(self.client.get(&namespace), self.client.find(&pod))?;
+                let client = self.status.client();
+                let (namespace, pod) = tokio::try_join!(client.get(&namespace), client.find(&pod))?;
                 let pod = pod.unwrap_or_default();
                 self.explain(&namespace, &pod, &image).await;
                 needs(&namespace, &pod, &image)
@@ -98,11 +98,8 @@ impl<'a> Pods<'a> {
     /// Null if there is no such object.
     async fn find(&self, kind: &str, namespace: &str, name: &str) -> Result<Value> {
         ensure!(is_node_name(namespace) && is_node_name(name), "{namespace}/{name} is not a valid name");
-        Ok(self
-            .client
-            .find(&format!("/api/v1/namespaces/{namespace}/{kind}/{name}"))
-            .await?
-            .unwrap_or_default())
+        let path = format!("/api/v1/namespaces/{namespace}/{kind}/{name}");
+        Ok(self.status.client().find(&path).await?.unwrap_or_default())
     }
 
     /// The snapshotter asks only about an incomplete image, so a pod that wants a complete one is about to wait.

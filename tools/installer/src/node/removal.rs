@@ -13,26 +13,19 @@ use super::membership::{Membership, Owner};
 use super::state::State;
 use super::status::{CLOSED_TAINT, RETRY, Status};
 use super::{admission, leases};
-use crate::kubernetes::release::Release;
 
 /// The revision under which nodes take Leases to uninstall.
 const UNINSTALL: &str = "uninstall";
 
 pub struct Removal<'a> {
-    release: &'a Release,
     membership: &'a Membership<'a>,
     status: &'a Status<'a>,
     seat: Seat,
 }
 
 impl<'a> Removal<'a> {
-    pub fn new(
-        release: &'a Release,
-        membership: &'a Membership<'a>,
-        status: &'a Status<'a>,
-        seat: Seat,
-    ) -> Self {
-        Self { release, membership, status, seat: Seat { revision: UNINSTALL.to_owned(), ..seat } }
+    pub fn new(membership: &'a Membership<'a>, status: &'a Status<'a>, seat: Seat) -> Self {
+        Self { membership, status, seat: Seat { revision: UNINSTALL.to_owned(), ..seat } }
     }
 
     /// Holds `changing` while the host changes. An error means that the host is unchanged and that the attempt can be repeated.
@@ -69,7 +62,7 @@ impl<'a> Removal<'a> {
         self.status.report(State::Uninstalling, message).await;
         let report = staging.run(&["uninstall"]).await;
         drop(staging);
-        for warning in report.warnings() {
+        for warning in &report.warnings {
             self.status.warn("UninstallWarning", warning).await;
         }
         self.status.persist(|| self.finish_turn(report.has_failed())).await;
@@ -83,10 +76,10 @@ impl<'a> Removal<'a> {
     async fn take_turn(&self, node: &Value) -> Result<()> {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
-            match self.seat.turn(Purpose::Rollout, &leases::list(self.release).await?) {
+            match self.seat.turn(Purpose::Rollout, &leases::list(self.status.release()).await?) {
                 Turn::Taken => return Ok(()),
-                Turn::Create(name) => leases::create(self.release, &name, node).await?,
-                Turn::Delete(lease) => leases::delete(self.release, &lease).await?,
+                Turn::Create(name) => leases::create(self.status.release(), &name, node).await?,
+                Turn::Delete(lease) => leases::delete(self.status.release(), &lease).await?,
                 Turn::Wait(state, message) => {
                     self.status.report(state, &message).await;
                     tokio::time::sleep(backoff.next_delay()).await;
@@ -96,9 +89,9 @@ impl<'a> Removal<'a> {
     }
 
     async fn finish_turn(&self, has_failed: bool) -> Result<()> {
-        match self.seat.own(&leases::list(self.release).await?) {
-            Some(lease) if has_failed => leases::mark_failed(self.release, lease, UNINSTALL).await,
-            Some(lease) => leases::delete(self.release, lease).await,
+        match self.seat.own(&leases::list(self.status.release()).await?) {
+            Some(lease) if has_failed => leases::mark_failed(self.status.release(), lease, UNINSTALL).await,
+            Some(lease) => leases::delete(self.status.release(), lease).await,
             None => Ok(()),
         }
     }

@@ -11,6 +11,7 @@ use d7y_kubernetes::{Client, Patch};
 use serde_json::{Value, json};
 
 use super::state::State;
+use crate::kubernetes::release::Release;
 
 /// Keeps new pods off a node whose snapshotter is down. The cluster autoscaler does not copy a taint with this prefix to its templates.
 pub const CLOSED_TAINT: &str = "status-taint.cluster-autoscaler.kubernetes.io/d7y-unavailable";
@@ -27,7 +28,7 @@ const MAX_MESSAGE_CHARS: usize = 1000;
 
 /// This agent's Node.
 pub struct Status<'a> {
-    client: &'a Client,
+    release: &'a Release,
     name: &'a str,
     health: Health,
     /// The times of the recent warnings.
@@ -35,12 +36,20 @@ pub struct Status<'a> {
 }
 
 impl<'a> Status<'a> {
-    pub fn new(client: &'a Client, name: &'a str, health: Health) -> Self {
-        Self { client, name, health, warned: RefCell::default() }
+    pub fn new(release: &'a Release, name: &'a str, health: Health) -> Self {
+        Self { release, name, health, warned: RefCell::default() }
     }
 
     pub fn name(&self) -> &str {
         self.name
+    }
+
+    pub fn release(&self) -> &'a Release {
+        self.release
+    }
+
+    pub fn client(&self) -> &Client {
+        self.release.client()
     }
 
     /// Repeats a step until it succeeds, and reports why the node waits.
@@ -56,12 +65,12 @@ impl<'a> Status<'a> {
     }
 
     pub async fn node(&self) -> Result<Value> {
-        Ok(self.client.get(&self.path()).await?)
+        Ok(self.client().get(&self.path()).await?)
     }
 
     /// The list of this node's pods, from the API server's cache.
     pub async fn pods(&self) -> Result<Value, d7y_kubernetes::Error> {
-        self.client
+        self.client()
             .get(&format!("/api/v1/pods?resourceVersion=0&fieldSelector=spec.nodeName%3D{}", self.name))
             .await
     }
@@ -113,7 +122,7 @@ impl<'a> Status<'a> {
 
     /// Removes all that the agent has put on the Node.
     pub async fn clear(&self) -> Result<()> {
-        remove_marks(self.client, self.name, &[], &[INSTALLED.to_owned()]).await?;
+        remove_marks(self.client(), self.name, &[], &[INSTALLED.to_owned()]).await?;
         self.annotate(Value::Null).await?;
         self.event("Normal", "Uninstalled", "New pods no longer use d7y.").await;
         self.patch_condition(json!({ "type": CONDITION, "$patch": "delete" })).await
@@ -121,7 +130,7 @@ impl<'a> Status<'a> {
 
     /// Returns a message for the user if the API server refuses. An error may pass with another attempt.
     pub async fn remove_taints(&self, keys: &[String]) -> Result<Option<String>> {
-        match remove_marks(self.client, self.name, keys, &[]).await {
+        match remove_marks(self.client(), self.name, keys, &[]).await {
             Ok(()) => Ok(None),
             Err(error) if error.is_transient() => Err(error).context("cannot remove the startup taint"),
             Err(error) => Ok(Some(format!(
@@ -133,7 +142,7 @@ impl<'a> Status<'a> {
     /// Adds [`CLOSED_TAINT`], unless the Node's taints have changed since `node` was read.
     pub async fn close(&self, node: &Value) -> Result<()> {
         let taint = json!({ "key": CLOSED_TAINT, "value": "true", "effect": "NoSchedule" });
-        if add_taint(self.client, node, taint).await.context("cannot taint this Node")? {
+        if add_taint(self.client(), node, taint).await.context("cannot taint this Node")? {
             self.report(State::Unhealthy, "The snapshotter does not run, so this node takes no new pods.")
                 .await;
         }
@@ -141,19 +150,19 @@ impl<'a> Status<'a> {
     }
 
     pub async fn open(&self) -> Result<()> {
-        let removed = remove_marks(self.client, self.name, &[CLOSED_TAINT.to_owned()], &[]).await;
+        let removed = remove_marks(self.client(), self.name, &[CLOSED_TAINT.to_owned()], &[]).await;
         removed.with_context(|| format!("cannot remove the taint {CLOSED_TAINT}"))
     }
 
     async fn annotate(&self, revision: Value) -> Result<()> {
         let patch = json!({ "metadata": { "annotations": { REVISION: revision } } });
-        self.client.patch(&self.path(), Patch::Strategic, &patch).await?;
+        self.client().patch(&self.path(), Patch::Strategic, &patch).await?;
         Ok(())
     }
 
     async fn label(&self) -> Result<()> {
         let patch = json!({ "metadata": { "labels": { INSTALLED: "true" } } });
-        self.client.patch(&self.path(), Patch::Strategic, &patch).await?;
+        self.client().patch(&self.path(), Patch::Strategic, &patch).await?;
         Ok(())
     }
 
@@ -189,7 +198,7 @@ impl<'a> Status<'a> {
 
     async fn patch_condition(&self, condition: Value) -> Result<()> {
         let patch = json!({ "status": { "conditions": [condition] } });
-        self.client.patch(&format!("{}/status", self.path()), Patch::Strategic, &patch).await?;
+        self.client().patch(&format!("{}/status", self.path()), Patch::Strategic, &patch).await?;
         Ok(())
     }
 
@@ -202,7 +211,7 @@ impl<'a> Status<'a> {
     /// A failure is only logged.
     pub async fn event_of(&self, object: Value, kind: &str, reason: &str, message: &str) {
         eprintln!("d7y: {reason}: {message}");
-        if let Err(error) = self.client.record_event(&object, self.name, (kind, reason), message).await {
+        if let Err(error) = self.client().record_event(&object, self.name, (kind, reason), message).await {
             eprintln!("d7y: cannot record the Event: {error}");
         }
     }

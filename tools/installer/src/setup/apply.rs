@@ -22,9 +22,9 @@ use crate::installed::{UNINSTALL_UNIT, uninstall_unit};
 
 /// Reports what [`apply`] would do.
 pub fn predict(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) -> Result<()> {
-    secret.into_iter().for_each(|step| report.change(step));
-    plan.store_move.iter().chain(&plan.interrupted_move).for_each(|step| report.change(step));
-    plan.edits.iter().for_each(|edit| report.change(edit));
+    report.change_all(secret);
+    report.change_all(plan.store_move.iter().chain(&plan.interrupted_move));
+    report.change_all(&plan.edits);
     for daemon in &plan.daemons {
         let is_edited = plan.edits.iter().any(|edit| edit.service.as_deref() == Some(*daemon));
         if is_edited || (secret.is_some() && *daemon != "d7y-snapshotter") || is_outdated(plan, daemon)? {
@@ -57,13 +57,13 @@ pub fn apply(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) ->
     });
     if let Err(error) = &done {
         progress(format_args!("Restoring the previous state, because: {error:#}"));
-        match before.restore(plan, &mut journal, &report.restarted()) {
+        match before.restore(plan, &mut journal, &report.restarted) {
             Ok(()) => report.rolled_back = true,
             Err(error) => report.warn(format_args!("the previous state was not fully restored: {error:#}")),
         }
     }
     done?;
-    plan.interrupted_move.iter().for_each(|step| report.change(step));
+    report.change_all(&plan.interrupted_move);
     plan.store_move.iter().chain(&plan.interrupted_move).for_each(|step| step.finish(report));
     let pending = Edit::new(uninstall_unit(), Content::Absent);
     if pending.path.exists() {

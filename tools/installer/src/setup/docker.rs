@@ -13,6 +13,7 @@ use super::report::Report;
 use super::state::State;
 use super::systemd;
 use crate::containerd::{self, DockerService, NAME, Unsupported, Version};
+use crate::disk::{entries, real_path};
 use crate::mirror::docker_settings;
 
 pub const UNIT: &str = "docker";
@@ -130,9 +131,8 @@ impl Docker {
             );
         }
         let theirs = self.path("containerd", "/run/containerd/containerd.sock");
-        let resolved = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         ensure!(
-            resolved(&theirs) == resolved(socket),
+            real_path(&theirs) == real_path(socket),
             "Docker uses the containerd at {}, but d7y serves the one at {}",
             theirs.display(),
             socket.display()
@@ -149,14 +149,13 @@ impl Docker {
     /// Reads Docker's own records, because dockerd may be stopped.
     fn containers(&self, has_driver: impl Fn(&str) -> bool) -> Result<Vec<String>> {
         let data = self.path("data-root", "/var/lib/docker");
-        let below = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
         if let Err(error) = fs::read_dir(&data) {
             ensure!(error.kind() == std::io::ErrorKind::NotFound, "cannot read {}: {error}", data.display());
         }
         // With `userns-remap`, the data is one directory deeper.
-        let roots = below(&data).map(|entry| entry.path()).chain([data.clone()]);
-        let records = roots.flat_map(|root| below(&root.join("containers")));
-        let records = records.filter_map(|entry| fs::read(entry.path().join("config.v2.json")).ok());
+        let roots = entries(&data).into_iter().chain([data]);
+        let records = roots.flat_map(|root| entries(&root.join("containers")));
+        let records = records.filter_map(|entry| fs::read(entry.join("config.v2.json")).ok());
         let records = records.filter_map(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
         let names = records.filter(|record| record["Driver"].as_str().is_some_and(&has_driver));
         let mut names: Vec<_> = names
@@ -196,7 +195,7 @@ pub fn apply(edits: &[Edit], journal: &mut Journal, report: &mut Report) -> Resu
 
 /// Reports what [`apply`] would do.
 pub fn predict(edits: &[Edit], report: &mut Report) {
-    edits.iter().for_each(|edit| report.change(edit));
+    report.change_all(edits);
     if needs_restart(edits) {
         report.restart(UNIT);
     }

@@ -11,6 +11,7 @@ use d7y_fuse::mounts;
 
 use super::report::Report;
 use crate::containerd::file_to_replace;
+use crate::disk::{missing_as_none, real_path};
 
 const TEXT_MODE: u32 = 0o644;
 const SECRET_MODE: u32 = 0o600;
@@ -161,7 +162,7 @@ impl Journal {
     pub fn roll_back(&mut self) -> Result<()> {
         let mut outcome = Ok(());
         while let Some((path, old)) = self.files.pop() {
-            let target = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
+            let target = real_path(&path);
             let restored = match old {
                 Old::File(old) => {
                     old.metadata().and_then(|meta| self.put(&target, &old, meta.mode() & 0o7777))
@@ -242,11 +243,4 @@ pub fn count_overlays(root: &Path) -> Result<usize> {
 
 fn mode(path: &Path) -> Option<u32> {
     fs::metadata(path).ok().map(|meta| meta.mode() & 0o7777)
-}
-
-fn missing_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }

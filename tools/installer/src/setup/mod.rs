@@ -13,7 +13,7 @@ mod moving;
 mod paths;
 mod plan;
 mod proxy;
-mod report;
+pub(crate) mod report;
 mod request;
 mod secret;
 mod settings;

@@ -14,6 +14,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_fuse::mounts;
+use walkdir::WalkDir;
 
 use super::directories::{self, Data, Directories, Directory};
 use super::files::{Content, Edit, Journal, count_overlays, remove_tree};
@@ -145,7 +146,7 @@ impl Move {
             "containerd's erofs snapshotter refers to the files in erofs/ by their paths; \
              remove its images, turn off erofsCache and delete that subdirectory first"
         );
-        space::ensure_free(to, used_bytes(from))
+        space::ensure_free(to, walk(from).map(|(_, found)| found.blocks() * 512).sum())
     }
 
     /// cp keeps holes, hard links, whiteouts and overlayfs's extended attributes.
@@ -242,17 +243,7 @@ fn nested_mount(directory: &Path) -> Option<PathBuf> {
 
 /// A directory below `directory` that is not on `device`.
 pub fn on_other_device(directory: &Path, device: u64) -> Option<PathBuf> {
-    let mut pending = vec![directory.to_owned()];
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            match entry.metadata() {
-                Ok(found) if found.is_dir() && found.dev() != device => return Some(entry.path()),
-                Ok(found) if found.is_dir() => pending.push(entry.path()),
-                _ => {}
-            }
-        }
-    }
-    None
+    walk(directory).find(|(_, found)| found.is_dir() && found.dev() != device).map(|(path, _)| path)
 }
 
 /// Whether the directory is missing, empty, or an unfinished copy.
@@ -292,14 +283,9 @@ fn remove_outdated(original: &Path, copy: &Path, began: i64) -> io::Result<()> {
     Ok(())
 }
 
-fn used_bytes(directory: &Path) -> u64 {
-    let (mut pending, mut bytes) = (vec![directory.to_owned()], 0);
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let Ok(found) = entry.metadata() else { continue };
-            bytes += found.blocks() * 512;
-            pending.extend(found.is_dir().then(|| entry.path()));
-        }
-    }
-    bytes
+/// All readable entries below the directory. Links are not followed.
+fn walk(directory: &Path) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+    let entries = WalkDir::new(directory).min_depth(1).into_iter().flatten();
+    entries
+        .filter_map(|entry| fs::symlink_metadata(entry.path()).ok().map(|found| (entry.into_path(), found)))
 }

@@ -291,7 +291,7 @@ fn host_defaults(daemon: &str, layout: &Layout, effective: &Document) -> Result<
         let theirs = Registries::of_user(effective).directories;
         let ours: Vec<_> =
             std::env::split_paths(&d7y_peer::Config::default().origin.certs_directory).collect();
-        if theirs.iter().any(|directory| !ours.iter().any(|ours| ours == directory)) {
+        if theirs.iter().any(|directory| !ours.contains(directory)) {
             let theirs = std::env::join_paths(theirs).context("containerd's config_path is not usable")?;
             return Ok(json!({"origin": {"certsDirectory": theirs.to_string_lossy()}}));
         }

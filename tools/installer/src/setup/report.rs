@@ -6,27 +6,27 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use d7y_command::output::Output;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::containerd::Unsupported;
 
 const UNSUPPORTED_EXIT_CODE: u8 = 7;
 
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Report {
     pub outcome: Outcome,
     pub changed: bool,
     pub distribution: String,
     changes: Vec<String>,
-    restarted: Vec<String>,
+    pub restarted: Vec<String>,
     /// Whether the peer was stopped to move its store.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub moves_store: bool,
     /// After a failure: whether the host is as it was before.
     pub rolled_back: bool,
     pub message: String,
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// Lines that follow the message in text output.
     #[serde(skip)]
     pub next: Vec<String>,
@@ -34,7 +34,7 @@ pub struct Report {
     is_dry_run: bool,
 }
 
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     #[default]
@@ -50,12 +50,22 @@ impl Report {
         Self { is_dry_run, ..Self::default() }
     }
 
+    /// A failure before any change.
+    pub fn failed(error: &anyhow::Error) -> Self {
+        let outcome = if error.is::<Unsupported>() { Outcome::Unsupported } else { Outcome::Failed };
+        Self { outcome, message: format!("{error:#}"), rolled_back: true, ..Self::default() }
+    }
+
     pub fn change(&mut self, change: impl Display) {
         if !self.is_dry_run {
             progress(format_args!("+ {change}"));
         }
         self.changed = true;
         self.changes.push(change.to_string());
+    }
+
+    pub fn change_all(&mut self, changes: impl IntoIterator<Item: Display>) {
+        changes.into_iter().for_each(|change| self.change(change));
     }
 
     pub fn restart(&mut self, service: &str) {
@@ -65,10 +75,6 @@ impl Report {
         }
     }
 
-    pub fn restarted(&self) -> Vec<String> {
-        self.restarted.clone()
-    }
-
     pub fn warn(&mut self, warning: impl Display) {
         progress(format_args!("warning: {warning}"));
         self.warnings.push(warning.to_string());
@@ -76,8 +82,8 @@ impl Report {
 
     pub fn finish(mut self, done: Result<()>, output: Output) -> Result<ExitCode> {
         if let Err(error) = done {
-            self.outcome = if error.is::<Unsupported>() { Outcome::Unsupported } else { Outcome::Failed };
-            self.message = format!("{error:#}");
+            let failed = Self::failed(&error);
+            (self.outcome, self.message) = (failed.outcome, failed.message);
             let was_restored = self.changed && self.rolled_back;
             self.rolled_back |= !self.changed || self.is_dry_run;
             let restored = if was_restored { "\nThe previous state of this host was restored." } else { "" };

@@ -113,17 +113,15 @@ pub struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub fn new(args: &'a Args, root: &Path) -> Result<Self> {
+        let addresses =
+            |given: &[String], port| given.iter().map(|it| address(it, port)).collect::<Result<Vec<_>>>();
         let mut request = Self {
             args,
             roles: args.roles.clone(),
             manager: args.manager.as_deref().map(|manager| address(manager, MANAGER_PORT)).transpose()?,
             scheduler: args.scheduler.as_deref().map(|first| address(first, SCHEDULER_PORT)).transpose()?,
-            seeds: args.seed.iter().map(|seed| address(seed, PEER_PORT)).collect::<Result<_>>()?,
-            gossip: args
-                .gossip
-                .iter()
-                .map(|member| address(member, GossipConfig::PORT))
-                .collect::<Result<_>>()?,
+            seeds: addresses(&args.seed, PEER_PORT)?,
+            gossip: addresses(&args.gossip, GossipConfig::PORT)?,
         };
         ensure!(
             request.gossip.is_empty() || !(request.has(Role::Manager) || request.has(Role::Scheduler)),

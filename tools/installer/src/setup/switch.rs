@@ -66,8 +66,7 @@ pub fn keep_agent(report: &mut Report) -> Result<()> {
     let Some(Record { layout, .. }) = Record::load(root)? else { return Ok(()) };
     let switch = Switch::new(layout, doctor::settings::snapshotter(), root, std::env::current_exe()?);
     let settings = switch.settings()?;
-    let copied = switch.with_api(async |api| repair::keep_agent(api, &settings).await)?;
-    copied.iter().for_each(|line| report.change(line));
+    report.change_all(switch.with_api(async |api| repair::keep_agent(api, &settings).await)?);
     Ok(())
 }
 
@@ -163,12 +162,9 @@ impl Switch {
             link_blobs_again()?;
         }
         let copies = self.copies(stage, edits)?;
-        if copies.images.is_empty() {
-            return self.take(stage, edits, journal, report);
-        }
         self.check_space(stage, &copies)?;
         // A new node has no workloads that would notice if its images are copied after the restart.
-        if self.keep == Keep::Unused {
+        if copies.images.is_empty() || self.keep == Keep::Unused {
             return self.take(stage, edits, journal, report);
         }
         let settings = self.settings_after(stage, edits)?;
@@ -179,8 +175,7 @@ impl Switch {
             self.take(Stage::Draining, &self.edits(Stage::Draining, &mut Vec::new())?, journal, report)?;
         }
         super::report::progress(format_args!("Copying the images to {}", settings.snapshotter));
-        let kept = self.with_api(async |api| repair::keep(api, &settings, self.keep).await)?;
-        kept.iter().for_each(|line| report.change(line));
+        report.change_all(self.with_api(async |api| repair::keep(api, &settings, self.keep).await)?);
         match needs_plugin {
             true => self.take(stage, &self.edits(stage, &mut Vec::new())?, journal, report),
             false => self.take(stage, edits, journal, report),
@@ -197,20 +192,18 @@ impl Switch {
         // Only root can ask containerd.
         let copies = rustix::process::geteuid().is_root().then(|| self.copies(stage, edits));
         let copies = copies.and_then(Result::ok).unwrap_or_default();
-        if !copies.images.is_empty() {
-            self.check_space(stage, &copies)?;
-        }
+        self.check_space(stage, &copies)?;
         for name in copies.images {
             report.change(format_args!("keep the image {name}: copy it to the new snapshotter"));
         }
-        edits.iter().for_each(|edit| report.change(edit));
+        report.change_all(edits);
         to_restart.iter().for_each(|service| report.restart(service));
         Ok(())
     }
 
     fn check_space(&self, stage: Stage, copies: &repair::Copies) -> Result<()> {
         let directory = match stage {
-            _ if self.layout.kubelet.is_none() => return Ok(()),
+            _ if copies.images.is_empty() || self.layout.kubelet.is_none() => return Ok(()),
             Stage::Selected => self.snapshotter.root_directory.clone(),
             Stage::Draining | Stage::Removed => self.layout.root_in(&self.effective()?),
         };
@@ -279,9 +272,8 @@ impl Switch {
         }
         let has_cri = self.with_api(async |api| Ok(cri::image_names(api).await?.is_some()))?;
         if has_cri {
-            self.with_api(async |api| repair::copy_local(api, &settings, self.keep).await)?
-                .iter()
-                .for_each(|line| report.change(line));
+            let copied = self.with_api(async |api| repair::copy_local(api, &settings, self.keep).await)?;
+            report.change_all(copied);
         }
         if has_cri
             && kubelet.is_some()
@@ -299,7 +291,7 @@ impl Switch {
         if has_cri {
             let removed =
                 self.with_api(async |api| repair::remove_stranded(api, &settings, self.keep).await)?;
-            removed.iter().for_each(|line| report.change(line));
+            report.change_all(removed);
         }
         outdated.retain(|service| !to_restart.contains(service));
         State { to_restart: outdated, ..State::load() }.save(journal)
@@ -335,11 +327,8 @@ impl Switch {
 
     /// Where containerd 1.x measures the snapshotter's disk.
     pub fn image_fs_link(&self) -> Result<Option<PathBuf>> {
-        let mut document = self.effective()?;
-        if let Some(directory) = &self.layout.data_directory {
-            document.set(&["root"], &*directory.to_string_lossy())?;
-        }
-        Ok(self.stanza()?.image_fs_directory(&document))
+        let effective = self.effective()?;
+        Ok(self.stanza()?.image_fs_directory(&effective, self.layout.data_directory.as_deref()))
     }
 
     fn link_image_fs(&self, stage: Stage) -> Result<()> {
@@ -378,7 +367,7 @@ impl Switch {
         let mut stanza = self.stanza()?.with(doctor::user_namespaces_of(&self.snapshotter));
         if drop_in.is_some() || copy.is_some() {
             // The distribution may not have generated its own file yet.
-            let active = self.effective().unwrap_or_else(|_| Document::empty());
+            let active = self.effective().unwrap_or_default();
             stanza = stanza.beside(&active).with_timeouts_for(&active);
         }
         let with_links = |mut edits: Vec<Edit>, links: &[Link]| {

@@ -20,6 +20,7 @@ use super::switch::Switch;
 use super::systemd::{self, systemctl};
 use super::{moving, state, volatile};
 use crate::containerd::{Layout, Record, Stage, kubelet_reference};
+use crate::disk::{entries, real_path};
 use crate::doctor::settings::Settings;
 use crate::installed::{UNINSTALL_UNIT, uninstall_unit};
 
@@ -83,7 +84,7 @@ fn begin(args: &Args, report: &mut Report) -> Result<()> {
     if args.dry_run {
         report.outcome = if is_unused { Outcome::Removed } else { Outcome::Draining };
         docker::predict(&host.docker_edits()?, report);
-        host.files().iter().for_each(|edit| report.change(edit));
+        report.change_all(host.files());
         host.directories().iter().for_each(|path| report.change(format_args!("remove {}", path.display())));
         host.name_kept(report);
         report.message = format!("Nothing was changed (--dry-run). Using d7y: {named}.");
@@ -95,16 +96,15 @@ fn begin(args: &Args, report: &mut Report) -> Result<()> {
     host.schedule(report)?;
     host.name_kept(report);
     report.outcome = Outcome::Draining;
-    if obstacle.is_some() {
-        report.message = format!(
+    report.message = match obstacle {
+        Some(_) => format!(
             "d7y stays installed, because the kubelet still uses its image service. Still using d7y: {named}. \
              {UNINSTALL_UNIT} removes d7y when neither the kubelet nor a container needs it."
-        );
-        return Ok(());
-    }
-    report.message = format!(
-        "New pods no longer use d7y. Its daemons and data stay for: {named}. {UNINSTALL_UNIT} removes d7y when those are gone."
-    );
+        ),
+        None => format!(
+            "New pods no longer use d7y. Its daemons and data stay for: {named}. {UNINSTALL_UNIT} removes d7y when those are gone."
+        ),
+    };
     Ok(())
 }
 
@@ -114,7 +114,7 @@ fn drain(switch: &Switch, edits: &[Edit], report: &mut Report) -> Result<()> {
     if done.is_err() {
         let restored = journal.roll_back().and_then(|()| systemctl(&["daemon-reload"]));
         let restored =
-            restored.and_then(|()| report.restarted().iter().try_for_each(|unit| systemd::restart(unit)));
+            restored.and_then(|()| report.restarted.iter().try_for_each(|unit| systemd::restart(unit)));
         match restored.and_then(|()| switch.repair()) {
             Ok(()) => report.rolled_back = true,
             Err(error) => report.warn(format_args!("the previous state was not fully restored: {error:#}")),
@@ -250,7 +250,7 @@ impl Host {
         docker::apply(&self.docker_edits()?, &mut journal, report)?;
         if let Some(switch) = &self.switch {
             if switch.has_plugin()? {
-                switch.purge()?.iter().for_each(|line| report.change(line));
+                report.change_all(switch.purge()?);
             }
             switch.take(
                 Stage::Removed,
@@ -345,8 +345,7 @@ impl Host {
             }
         }
         for overrides in UNITS.map(|(unit, _, _)| format!("/{UNIT_DIRECTORY}/{unit}.d")) {
-            let mut entries = std::fs::read_dir(&overrides).into_iter().flatten().flatten();
-            if entries.any(|entry| entry.file_name() != "d7y.conf") {
+            if entries(Path::new(&overrides)).iter().any(|path| !path.ends_with("d7y.conf")) {
                 report.warn(format_args!("{overrides} holds your own overrides and is kept"));
             }
         }
@@ -368,8 +367,7 @@ impl Host {
 }
 
 fn is_in(path: &Path, directories: &[PathBuf]) -> bool {
-    let real = |path: &Path| std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    directories.iter().any(|directory| !directory.is_symlink() && real(path).starts_with(real(directory)))
+    directories.iter().any(|it| !it.is_symlink() && real_path(path).starts_with(real_path(it)))
 }
 
 fn summary(names: &[String]) -> String {

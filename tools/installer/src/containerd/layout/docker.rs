@@ -1,10 +1,12 @@
 //! Finds Docker Engine's program, configuration file and flags.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Host, UNIT_DIRECTORIES, flag};
+use crate::disk::entries_with;
 
 /// Docker Engine as systemd runs it.
 pub struct DockerService {
@@ -62,11 +64,11 @@ fn unit_text(host: &Host<'_>) -> String {
     let directories = UNIT_DIRECTORIES.map(|directory| host.at(directory));
     let unit =
         directories.iter().map(|directory| directory.join("docker.service")).find(|file| file.exists());
-    let drop_ins = directories.iter().rev().filter_map(|it| fs::read_dir(it.join("docker.service.d")).ok());
+    let drop_ins = directories.iter().rev().flat_map(|it| entries_with(&it.join("docker.service.d"), "conf"));
     let drop_ins: BTreeMap<_, _> =
-        drop_ins.flatten().flatten().map(|entry| (entry.file_name(), entry.path())).collect();
-    let drop_ins = drop_ins.into_values().filter(|file| file.extension().is_some_and(|end| end == "conf"));
-    let texts = unit.into_iter().chain(drop_ins).filter_map(|file| fs::read_to_string(file).ok());
+        drop_ins.map(|file| (file.file_name().map(OsStr::to_owned), file)).collect();
+    let texts =
+        unit.into_iter().chain(drop_ins.into_values()).filter_map(|file| fs::read_to_string(file).ok());
     texts.map(|text| joined(&text)).collect::<Vec<_>>().join("\n")
 }
 

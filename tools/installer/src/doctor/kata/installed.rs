@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs;
-use std::io;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -10,6 +10,8 @@ use d7y_snapshotter::config::{Rootfs, VmConfig};
 use toml_edit::Item;
 
 use crate::containerd::Document;
+use crate::disk::entries;
+use crate::doctor::check::Mend;
 use crate::doctor::machine::Machine;
 
 /// The CRI plugins of containerd 1.x and 2.x that list runtimes.
@@ -17,7 +19,7 @@ const CRI_PLUGINS: [&str; 2] = ["io.containerd.grpc.v1.cri", "io.containerd.cri.
 /// `ctr` and nerdctl use this runtime without an entry in containerd's configuration.
 const DEFAULT_RUNTIME: &str = "io.containerd.kata.v2";
 /// Where Kata looks for its configuration, in this order.
-pub const CONFIG_DIRECTORIES: [&str; 3] = [
+const CONFIG_DIRECTORIES: [&str; 3] = [
     "/etc/kata-containers",
     "/usr/share/defaults/kata-containers",
     "/opt/kata/share/defaults/kata-containers",
@@ -44,14 +46,6 @@ pub struct Shim {
 
 /// Kata's configuration file, followed by its drop-ins.
 pub struct KataConfig(Vec<(PathBuf, Document)>);
-
-/// Why Kata's configuration is unknown.
-pub enum ConfigError {
-    /// No `ConfigPath` is set, and none of the default directories has a file of this name.
-    NoDefault(&'static str),
-    Unreadable(PathBuf, io::Error),
-    Invalid(PathBuf, String),
-}
 
 /// The runtimes that the snapshotter treats as Kata's.
 pub fn runtimes(containerd: &Document, vm: &VmConfig, machine: &impl Machine) -> Vec<Runtime> {
@@ -113,18 +107,30 @@ impl fmt::Display for Shim {
 }
 
 impl KataConfig {
-    pub fn read(runtime: &Runtime, shim: Shim) -> Result<Self, ConfigError> {
+    /// The error says why the configuration is unknown.
+    pub fn read(runtime: &Runtime, shim: Shim) -> Result<Self, (String, Mend)> {
+        let search = Mend::run(format!("find {} -name 'configuration*.toml'", CONFIG_DIRECTORIES.join(" ")));
         let name = if shim.is_rust { "runtime-rs/configuration.toml" } else { "configuration.toml" };
         let mut defaults = CONFIG_DIRECTORIES.iter().map(|directory| Path::new(directory).join(name));
         let main = runtime.config.clone().or_else(|| defaults.find(|path| path.is_file()));
-        let main = main.ok_or(ConfigError::NoDefault(name))?;
-        let drop_ins = fs::read_dir(main.with_file_name("config.d")).into_iter().flatten().flatten();
-        let mut drop_ins: Vec<_> = drop_ins.map(|entry| entry.path()).filter(|path| path.is_file()).collect();
-        drop_ins.sort();
+        let Some(main) = main else {
+            let cause = format!(
+                "containerd sets no ConfigPath for it, and Kata's default directories have no {name}"
+            );
+            return Err((cause, search));
+        };
+        let drop_ins = entries(&main.with_file_name("config.d")).into_iter().filter(|path| path.is_file());
         let parse = |path: PathBuf| match fs::read_to_string(&path).map(|text| Document::parse(&text)) {
             Ok(Ok(document)) => Ok((path, document)),
-            Ok(Err(error)) => Err(ConfigError::Invalid(path, error.message().trim().replace('\n', ", "))),
-            Err(error) => Err(ConfigError::Unreadable(path, error)),
+            Ok(Err(error)) => {
+                let (path, why) = (path.display(), error.message().trim().replace('\n', ", "));
+                Err((format!("{path} is not valid TOML: {why}"), Mend::run(format!("sudoedit {path}"))))
+            }
+            Err(error) => {
+                let mend =
+                    if error.kind() == ErrorKind::PermissionDenied { Mend::sudo() } else { search.clone() };
+                Err((format!("cannot read {}: {error}", path.display()), mend))
+            }
         };
         std::iter::once(main).chain(drop_ins).map(parse).collect::<Result<Vec<_>, _>>().map(Self)
     }

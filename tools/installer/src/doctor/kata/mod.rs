@@ -2,7 +2,7 @@
 
 mod installed;
 
-use std::io::ErrorKind;
+use std::path::Path;
 
 use d7y_fuse::mounts::FileBackedErofs;
 use d7y_snapshotter::config::Rootfs;
@@ -13,7 +13,7 @@ use super::machine::Machine;
 use super::scratch::Scratch;
 use super::settings::Settings;
 use crate::containerd::{Document, NAME as PLUGIN};
-use installed::{CONFIG_DIRECTORIES, ConfigError, KataConfig, Runtime, Shim};
+use installed::{KataConfig, Runtime, Shim};
 
 const RUNTIME: &str = "kata.runtime";
 const CONFIG: &str = "kata.config";
@@ -65,8 +65,9 @@ fn examine(runtime: &Runtime, settings: &Settings, machine: &impl Machine) -> Ve
     checks.extend(host_mount(runtime, settings, machine));
     let config = match KataConfig::read(runtime, shim) {
         Ok(config) => config,
-        Err(error) => {
-            checks.push(without_config(name, error));
+        Err((cause, mend)) => {
+            let detail = format!("the settings of {name} were not checked: {cause}");
+            checks.push(Check::warning(CONFIG, detail, mend));
             return checks;
         }
     };
@@ -93,25 +94,6 @@ fn without_shim(Runtime { name, rootfs, shim, has_entry, .. }: &Runtime) -> Chec
     let detail =
         format!("{name} gets `rootfs: {rootfs}`, but its shim {program} is missing or reports no version");
     Check::warning(RUNTIME, detail, Mend::run(format!("{program} --version")))
-}
-
-fn without_config(name: &str, error: ConfigError) -> Check {
-    let search = Mend::run(format!("find {} -name 'configuration*.toml'", CONFIG_DIRECTORIES.join(" ")));
-    let (cause, mend) = match error {
-        ConfigError::NoDefault(file) => (
-            format!("containerd sets no ConfigPath for it, and Kata's default directories have no {file}"),
-            search,
-        ),
-        ConfigError::Unreadable(path, error) => {
-            let mend = if error.kind() == ErrorKind::PermissionDenied { Mend::sudo() } else { search };
-            (format!("cannot read {}: {error}", path.display()), mend)
-        }
-        ConfigError::Invalid(path, why) => {
-            let path = path.display();
-            (format!("{path} is not valid TOML: {why}"), Mend::run(format!("sudoedit {path}")))
-        }
-    };
-    Check::warning(CONFIG, format!("the settings of {name} were not checked: {cause}"), mend)
 }
 
 /// Whether the shim accepts the configured form.
@@ -187,11 +169,8 @@ fn firecracker(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> O
         let detail = format!(
             "{name} gets `rootfs: share`, but Firecracker has no virtio-fs; use another snapshotter, or try a disk form (untested)"
         );
-        let mend = Mend::Set {
-            line: "snapshotter = \"devmapper\"".to_owned(),
-            file: format!("containerd's entry for {name}"),
-            then: "systemctl restart containerd".to_owned(),
-        };
+        let entry = format!("containerd's entry for {name}");
+        let mend = Mend::set("snapshotter = \"devmapper\"", Path::new(&entry), "systemctl restart containerd");
         Check::warning(VIRTIO_FS, detail, mend)
     })
 }

@@ -27,17 +27,9 @@ pub struct Entry {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
     /// `None` if containerd's configuration cannot be read.
-    pub config: Option<Config>,
+    pub config: Option<Registries>,
     /// Registries for which containerd does not read the entry.
     pub bypassing: Vec<String>,
-}
-
-/// The registry settings in containerd's configuration file and its imports.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Config {
-    pub config_path: Vec<PathBuf>,
-    /// It has `registry.mirrors` or `registry.configs`.
-    pub has_inline_settings: bool,
 }
 
 /// The wanted content of one `hosts.toml`.
@@ -81,9 +73,9 @@ impl Entry {
 
     fn prepare(&self) -> Result<Plan> {
         let main = self.writable.first().map(|first| first.with_file_name("config.toml"));
-        let config = main.and_then(|main| Config::read(&main, self.default_imports.borrow().clone()));
+        let config = main.and_then(|main| read_config(&main, self.default_imports.borrow().clone()));
         let configured =
-            config.as_ref().map(|config| &config.config_path[..]).filter(|path| !path.is_empty());
+            config.as_ref().map(|config| &config.directories[..]).filter(|path| !path.is_empty());
         let directories = configured.unwrap_or_else(|| certs::assumed(&self.writable));
         let place = certs::place(directories, AT).context("no directory to write to")?;
         let earlier = directories.iter().map(PathBuf::as_path).take_while(|directory| *directory != place);
@@ -137,22 +129,19 @@ impl Entry {
     }
 }
 
-impl Config {
-    fn read(file: &Path, default_imports: Option<PathBuf>) -> Option<Self> {
-        let text = read(file).ok()?;
-        let main = Document::parse(text.as_deref().unwrap_or_default()).ok()?;
-        let imports = imports::list(file, &main, default_imports);
-        let mut config = Self::default();
-        for registries in
-            std::iter::once(&main).chain(imports.iter().map(|it| &it.document)).map(Registries::of)
-        {
-            config.has_inline_settings |= registries.in_the_file;
-            if !registries.directories.is_empty() {
-                config.config_path = registries.directories.into_iter().map(Path::to_owned).collect();
-            }
+/// The registry settings in containerd's configuration file and its imports.
+fn read_config(file: &Path, default_imports: Option<PathBuf>) -> Option<Registries> {
+    let text = read(file).ok()?;
+    let main = Document::parse(text.as_deref().unwrap_or_default()).ok()?;
+    let imports = imports::list(file, &main, default_imports);
+    let mut config = Registries::of(&main);
+    for imported in imports.iter().map(|import| Registries::of(&import.document)) {
+        config.in_the_file |= imported.in_the_file;
+        if !imported.directories.is_empty() {
+            config.directories = imported.directories;
         }
-        (text.is_some() || !imports.is_empty()).then_some(config)
     }
+    (text.is_some() || !imports.is_empty()).then_some(config)
 }
 
 /// A link that leads out of the pod's mounts looks like a missing file here, but containerd reads the settings behind it.

@@ -93,9 +93,9 @@ fn misconfiguration(runtime: &str, findings: &Findings) -> Option<String> {
         return Some(format!("This node's runtime is {runtime}, and the pod configures only containerd."));
     }
     // containerd 2 may have a default.
-    let is_certain = config.has_inline_settings || runtime.starts_with("containerd://1.");
-    (config.config_path.is_empty() && is_certain).then(|| {
-        let first = match config.has_inline_settings {
+    let is_certain = config.in_the_file || runtime.starts_with("containerd://1.");
+    (config.directories.is_empty() && is_certain).then(|| {
+        let first = match config.in_the_file {
             true => "Move its registry.mirrors and registry.configs to hosts.toml files, set",
             false => "Set",
         };
@@ -107,7 +107,7 @@ fn misconfiguration(runtime: &str, findings: &Findings) -> Option<String> {
 }
 
 fn cause_of_silence(runtime: &str, findings: &Findings) -> &'static str {
-    match findings.config.as_ref().map(|config| config.config_path.len()) {
+    match findings.config.as_ref().map(|config| config.directories.len()) {
         Some(0 | 2..) if !runtime.starts_with("containerd://1.") => {
             "containerd 2.1 and later may ignore a config_path with several directories, as its default has; name exactly \
              one, or set use_local_image_pull = true, which turns off image verifiers. Restart containerd after changing its configuration."
@@ -128,8 +128,8 @@ fn image_names(node: &Value) -> BTreeSet<String> {
 mod tests {
     use serde_json::json;
 
-    use super::super::entry::Config;
     use super::*;
+    use crate::containerd::Registries;
 
     fn node(runtime: &str, images: &[&str]) -> Value {
         json!({"status": {"nodeInfo": {"containerRuntimeVersion": runtime}, "images": [{"names": images}]}})
@@ -144,9 +144,9 @@ mod tests {
             ("containerd://1.7.2", Some("/certs.d"), true, None),
             ("cri-o://1.33.0", Some("/certs.d"), false, Some("only containerd")),
         ] {
-            let config = Config {
-                config_path: config_path.into_iter().map(Into::into).collect(),
-                has_inline_settings,
+            let config = Registries {
+                directories: config_path.into_iter().map(Into::into).collect(),
+                in_the_file: has_inline_settings,
             };
             let findings = Findings { config: Some(config), ..Findings::default() };
             let problem =
