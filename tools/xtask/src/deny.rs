@@ -8,15 +8,12 @@ use anyhow::{Context, Result, anyhow};
 use crate::setup::{self, CARGO_DENY};
 use crate::{go_tool, run};
 
-/// Installs conda-forge's build, or compiles the crate at low priority where there is no micromamba.
+/// Compiles the crate at low priority.
 ///
 /// # Errors
 /// No registry, or it does not compile.
 pub fn install() -> Result<()> {
     let _lock = setup::lock_tools()?;
-    if !go_tool::says(&program(), &[CARGO_DENY]) {
-        setup::conda_package("cargo-deny", CARGO_DENY);
-    }
     if go_tool::says(&program(), &[CARGO_DENY]) {
         return Ok(());
     }

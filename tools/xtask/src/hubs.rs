@@ -44,7 +44,7 @@ pub fn prepare() -> Result<()> {
 }
 
 fn install() -> Result<()> {
-    packages::ensure(&[packages::BUILD, packages::RIG, &["curl", "python3-venv"]].concat())?;
+    packages::ensure(&[packages::BUILD, packages::RIG, &["curl"]].concat())?;
     let _lock = setup::lock_tools()?;
     setup::python().context(run::Unavailable::new("hf"))
 }

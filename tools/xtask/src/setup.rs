@@ -9,12 +9,11 @@ use anyhow::{Context, Result, ensure};
 use crate::go_tool::{GO_MODULES, GoTool, Linked, Priority};
 use crate::{cache, console, packages, run};
 
-/// The last nerdctl whose module and dependencies a module proxy is known to answer for.
-const NERDCTL: &str = "2.1.2";
+const NERDCTL: &str = "2.4.5";
 /// As a build without linker flags says it.
 const CONTAINERD: &str = "2.4.4+unknown";
 /// What containerd 2.x needs for user namespaces (1.2); Debian 12 has 1.1.
-const RUNC: &str = "1.3.3";
+const RUNC: &str = "1.6.1";
 
 /// Debian 12 and conda-forge do not have buildkitd.
 const BUILDKIT: &str = "github.com/moby/buildkit@v0.26.0";
@@ -23,8 +22,10 @@ const NYDUS: &str = "nydus-rs@2.2.0";
 const DRAGONFLY_CLIENT: &str = "dragonfly-client@1.5.10";
 /// A test suite for file systems. Debian and conda-forge do not have it.
 const PJDFSTEST: &str = "pjdfstest@0.2.2";
+/// The minor version of Python that runs the tools from PyPI.
+const PYTHON: &str = include_str!("../../../.python-version").trim_ascii();
 /// The clients of hubs and of S3, the loaders of models, the fuzzer of the manager's API, and the linters.
-const OF_PYPI: &str = "huggingface_hub==2.10.0 modelscope-hub==0.7.3 boto3==1.45.14 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5 ruff==0.17.8 mypy==2.5.0";
+const OF_PYPI: &str = "huggingface_hub==2.10.0 modelscope-hub==0.7.3 boto3==1.45.16 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5 ruff==0.17.9 mypy==2.5.0";
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
 const OF_CONDA: [(&str, &str); 5] =
     [("crane", "0.21"), ("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];
@@ -39,8 +40,8 @@ const KUBERNETES: [&str; 6] = [
     "coredns=1.8.4",
 ];
 
-/// cargo-deny, from conda-forge or else from its crate.
-pub const CARGO_DENY: &str = "0.19.0";
+/// cargo-deny is built from its crate, because conda-forge has only an older release.
+pub const CARGO_DENY: &str = "0.22.3";
 /// The linter of GitHub's workflows, from conda-forge.
 const ACTIONLINT: &str = "1.7.12";
 
@@ -51,7 +52,7 @@ const ACTIONLINT: &str = "1.7.12";
 pub fn lock_tools() -> Result<File> {
     let pins = |module| std::fs::read(run::workspace().join(GO_MODULES).join(module).join("go.sum")).ok();
     let go = ["containerd", "nerdctl", "runc"].map(pins);
-    cache::link_tools((NERDCTL, CONTAINERD, RUNC, NYDUS, OF_PYPI, OF_CONDA, CARGO_DENY, go))
+    cache::link_tools((NERDCTL, CONTAINERD, RUNC, NYDUS, PYTHON, OF_PYPI, OF_CONDA, CARGO_DENY, go))
 }
 
 /// Installs the programs that tests start. A tool that fails to install is reported, and its tests are skipped.
@@ -108,7 +109,7 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
     let _lock = lock_tools()?;
     nerdctl(Priority::Low);
     if args.iter().any(|arg| arg == "models" || arg == "--models") {
-        packages::ensure(&["curl", "python3-venv"])?;
+        packages::ensure(&["curl"])?;
         python()?;
     }
     match args.first().map(String::as_str) {
@@ -244,8 +245,12 @@ pub fn python() -> Result<()> {
     if std::fs::read_to_string(python.join("installed")).is_ok_and(|installed| installed == OF_PYPI) {
         return Ok(());
     }
+    let mut interpreter = PathBuf::from(format!("python{PYTHON}"));
+    if !run::in_path(&format!("python{PYTHON}")) {
+        interpreter = conda_environment("python", &[format!("python={PYTHON}")])?.join("bin/python");
+    }
     run::step("pip install", || {
-        run::to_end(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(&python))?;
+        run::to_end(Command::new(interpreter).args(["-m", "venv"]).arg(&python))?;
         let install = ["install", "--quiet", "--no-compile", "--cert", "/etc/ssl/certs/ca-certificates.crt"];
         run::to_end(Command::new(python.join("bin/pip")).args(install).args(OF_PYPI.split(' ')))?;
         Ok(std::fs::write(python.join("installed"), OF_PYPI)?)
