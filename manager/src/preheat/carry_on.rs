@@ -6,10 +6,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{OnEnd, Tasks};
+use d7y_chassis::Tasks;
 use d7y_manager_core::Failure;
 use d7y_manager_db::entity::job;
-use d7y_manager_db::{DbError, JobState, Kind, Lease, Timestamp};
+use d7y_manager_db::{DbError, JobState, Kind, Timestamp};
 use parking_lot::Mutex;
 
 use super::driver::{Driver, Site};
@@ -81,9 +81,9 @@ impl CarryOn {
     }
 
     async fn keep_claiming(self: &Arc<Self>) {
-        let lease = Lease::new(hex::encode(rand::random::<[u8; 8]>()), LEASE);
+        let holder = hex::encode(rand::random::<[u8; 8]>());
         loop {
-            match self.manager.db.claim(&lease, MAX_JOBS).await {
+            match self.manager.db.claim(&holder, LEASE, MAX_JOBS).await {
                 Ok(jobs) => self.drive_all(jobs),
                 // Another replica may take them over; the pulse tells of the outage.
                 Err(DbError::Unavailable(..)) => self.held.lock().clear(),
@@ -132,10 +132,9 @@ impl CarryOn {
                 continue;
             }
             let (this, stopping) = (self.clone(), self.tasks.shutdown().stopping());
-            self.tasks.spawn("job", OnEnd::Expected, async move {
+            self.tasks.detach("job", async move {
                 stopping.run_until_cancelled(this.drive(job.id)).await;
                 this.driven.lock().remove(&job.id);
-                Ok::<_, std::convert::Infallible>(())
             });
         }
     }

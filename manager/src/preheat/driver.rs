@@ -234,15 +234,14 @@ impl<'a> Driver<'a> {
         views: &BTreeMap<i64, Arc<View>>,
         clusters: &mut [Cluster],
     ) -> Result<(), DbError> {
-        let Site { manager, schedulers, .. } = self.site;
         gate.choose(clusters);
         for (job, run) in self.runs.iter_mut().enumerate() {
             for (view, cluster) in
                 views.values().zip(clusters.iter_mut()).filter(|(_, it)| it.outage.is_none())
             {
                 let chosen: Vec<_> = gate.chosen(job).filter(|(of, _)| *of == cluster.id).cloned().collect();
-                run.assign(manager, cluster, &chosen).await?;
-                if run.place(manager, schedulers, view, cluster).await? {
+                run.assign(&self.site.manager, cluster, &chosen).await?;
+                if run.place(self.site, view, cluster).await? {
                     self.moved = Instant::now();
                 }
                 for peer in chosen {
@@ -319,9 +318,7 @@ impl<'a> Driver<'a> {
                     wire::Check { jobs: orders.iter().map(|(name, _)| name.clone()).collect(), skips_keep };
                 let said =
                     self.site.schedulers.query(scheduler, peers, wire::query::Kind::Check(check)).await;
-                let read = |said: wire::Answer| {
-                    ((cluster, said.peer.clone()), answer_of(&said, &orders, &views[&cluster]))
-                };
+                let read = |said: wire::Answer| ((cluster, said.peer.clone()), answer_of(&said, &orders));
                 said.into_iter().map(read).collect::<Vec<_>>()
             });
         }
@@ -361,17 +358,14 @@ async fn prepare_within(
 }
 
 /// `orders` has the name of each order that was checked, with its job.
-fn answer_of(said: &wire::Answer, orders: &[(String, usize)], view: &View) -> Answer {
+fn answer_of(said: &wire::Answer, orders: &[(String, usize)]) -> Answer {
     let lacking = orders.iter().filter(|(name, _)| said.lacking_jobs.contains(name));
-    let problem = match (said.delivery(), view.unhealthy(&said.peer)) {
-        (Delivery::Answered, _) if said.problem.is_empty() => {
-            return Answer::HasAllBut(lacking.map(|(_, job)| *job).collect());
+    match said.delivery() {
+        Delivery::Answered if said.problem.is_empty() => {
+            Answer::HasAllBut(lacking.map(|(_, job)| *job).collect())
         }
-        (Delivery::Unsupported, None) => return Answer::TooOld,
-        (Delivery::Unsupported, Some(why)) => why,
-        (Delivery::Answered, _) => &said.problem,
-        (Delivery::NotConnected, _) => "it is offline",
-        (Delivery::TimedOut | Delivery::Unspecified, _) => NO_ANSWER,
-    };
-    Answer::Problem(clipped(problem))
+        Delivery::Answered => Answer::Problem(clipped(&said.problem)),
+        Delivery::NotConnected => Answer::Problem("it is offline".to_owned()),
+        _ => Answer::Problem(NO_ANSWER.to_owned()),
+    }
 }

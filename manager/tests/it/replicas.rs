@@ -63,7 +63,7 @@ impl Replica {
     }
 }
 
-/// A scheduler of release b4bb11d8 whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
+/// A scheduler whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
 #[derive(Clone, Default)]
 struct Holding {
     is_let_go: Arc<AtomicBool>,
@@ -122,15 +122,17 @@ impl Placement for Holding {
         &self,
         _: Request<wire::QueryRequest>,
     ) -> Result<Response<wire::QueryReport>, Status> {
-        Err(Status::unimplemented("release b4bb11d8"))
+        let delivery = wire::answer::Delivery::Answered.into();
+        let answer = wire::Answer { peer: "node".into(), delivery, ..Default::default() };
+        Ok(Response::new(wire::QueryReport { answers: vec![answer] }))
     }
 }
 
 #[tonic::async_trait]
 impl Observation for Holding {
     async fn survey(&self, _: Request<observe::SurveyRequest>) -> Result<Response<observe::Census>, Status> {
-        let node =
-            observe::Peer { name: "node".into(), vitals: Some(Default::default()), ..Default::default() };
+        let vitals = Some(observe::Vitals { platform: "linux/amd64".into(), ..Default::default() });
+        let node = observe::Peer { name: "node".into(), vitals, ..Default::default() };
         Ok(Response::new(observe::Census { peers: vec![node], ..Default::default() }))
     }
 
@@ -216,7 +218,8 @@ async fn a_step_without_news_reads_no_placement() {
     let (holding, address) = Holding::start().await;
     let _scheduler = Member::join_at(manager.running.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
     let job = placed_job(&manager, &registry).await;
-    let db = d7y_manager_db::Database::open(&directory.path().join("manager.db")).await.unwrap();
+    let file = d7y_manager_db::Location::File(directory.path().join("manager.db"));
+    let db = d7y_manager_db::Database::at(&file).await.unwrap();
     // The job shows the node before the scheduler's first report is stored, and that report would replace the mark.
     let mut questions = holding.questions.subscribe();
     tokio::time::timeout(SOON, questions.wait_for(|count| *count >= 3)).await.unwrap().unwrap();

@@ -1,9 +1,8 @@
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno as Os;
-use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
+use nix::fcntl::{OFlag, open};
 use nix::mount::MsFlags;
 use nix::sys::stat::Mode;
 
@@ -11,7 +10,6 @@ use nix::sys::stat::Mode;
 #[derive(Debug)]
 pub struct FuseDevice {
     pub(crate) fd: OwnedFd,
-    pub(crate) mount_point: Option<PathBuf>,
     pub(crate) ledger: Option<PathBuf>,
     pub(crate) resends: bool,
 }
@@ -37,13 +35,14 @@ impl FuseDevice {
         let (kind, flags, data) = privileges.arguments(&fd);
         nix::mount::mount(Some("d7y"), target, Some(kind), flags, Some(data.as_str()))
             .map_err(|errno| DeviceError::Mount { target: target.into(), source: errno.into() })?;
-        Ok(Self { fd, mount_point: Some(target.into()), ledger: None, resends: true })
+        Ok(Self { fd, ledger: None, resends: true })
     }
 
     /// Takes over a connection whose descriptor was parked elsewhere.
     pub fn from_fd(fd: OwnedFd) -> Result<Self, DeviceError> {
-        set_nonblocking(&fd).map_err(|errno| DeviceError::Open(errno.into()))?;
-        Ok(Self { fd, mount_point: None, ledger: None, resends: true })
+        // The serving threads wait in epoll, never in `read`, so that they can be stopped without losing a request.
+        rustix::io::ioctl_fionbio(&fd, true).map_err(|errno| DeviceError::Open(errno.into()))?;
+        Ok(Self { fd, ledger: None, resends: true })
     }
 
     /// Where what has not been answered is written down, on kernels that do not send it again (before 6.9): the next server of the
@@ -77,8 +76,6 @@ pub enum DeviceError {
 
 impl Privileges {
     fn arguments(self, fd: &OwnedFd) -> (&'static str, MsFlags, String) {
-        use std::os::fd::AsRawFd;
-
         let owner = format!("fd={},rootmode=40000,user_id=0,group_id=0,default_permissions", fd.as_raw_fd());
         let read_only = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME;
         match self {
@@ -92,11 +89,4 @@ impl Privileges {
             Self::Container => ("fuse.d7y-tree", read_only, owner + ",allow_other"),
         }
     }
-}
-
-/// The serving threads wait in epoll, never in `read`, so that they can be stopped without losing a request.
-fn set_nonblocking(fd: impl AsFd) -> Result<(), Os> {
-    let flags = OFlag::from_bits_retain(fcntl(fd.as_fd(), FcntlArg::F_GETFL)?);
-    fcntl(fd.as_fd(), FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
-    Ok(())
 }

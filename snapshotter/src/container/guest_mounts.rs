@@ -19,7 +19,7 @@ impl Containers {
         is_served: bool,
     ) -> Result<Vec<Mount>, SnapshotError> {
         let (row, is_lazy) = (Arc::clone(&chain[0]), chain.iter().any(|row| row.remote.is_some()));
-        let runtimes = self.runtimes.as_ref().filter(|runtimes| is_lazy || runtimes.has_disks());
+        let runtimes = self.runtimes.as_ref().filter(|_| is_lazy || self.parts.config.vm.has_disks());
         let Some(runtimes) = runtimes.filter(|_| row.kind == Kind::Active && is_container(&row.name)) else {
             return Ok(stack.mounts());
         };
@@ -30,9 +30,10 @@ impl Containers {
             Ok(None) | Err(_) => return Ok(stack.mounts()),
         };
         let this = Arc::clone(self);
-        let mounts = blocking(move || Ok(this.guests.mounts(container, &row, stack, is_served)?)).await?;
-        if let Some(rootfs) = self.guests.rootfs(chain[0].id) {
-            self.starts.attached(&chain[0].name, rootfs);
+        let mounts =
+            blocking(move || Ok(this.parts.guests.mounts(container, &row, stack, is_served)?)).await?;
+        if let Some(rootfs) = self.parts.guests.rootfs(chain[0].id) {
+            self.parts.starts.attached(&chain[0].name, rootfs);
         }
         Ok(mounts)
     }

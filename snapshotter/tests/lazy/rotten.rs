@@ -35,6 +35,7 @@ impl RottenDisk {
         let filesystem = Arc::new(OneFile { content, bytes, bad });
         let threads = NonZeroUsize::new(2).unwrap();
         let session = Session::start(device, filesystem, Start::Fresh, threads).unwrap();
+        mounts::set_read_ahead_kb(&mount_point, mounts::READ_AHEAD_KB).unwrap();
         Self { mount_point, _session: session }
     }
 
@@ -45,7 +46,7 @@ impl RottenDisk {
 
 impl Drop for RottenDisk {
     fn drop(&mut self) {
-        let _ = mounts::abort_connection(&self.mount_point);
+        let _ = crate::abort::abort_connection(&self.mount_point);
         let _ = mounts::unmount_lazy(&self.mount_point);
     }
 }
@@ -73,7 +74,7 @@ impl Filesystem for OneFile {
         drop(reply.file(&self.content, ByteRange::new(range.offset, end - range.offset)));
     }
 
-    fn read_directory(&self, _: NodeId, _: u64, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
+    fn read_directory(&self, _: NodeId, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
         Ok(())
     }
 }

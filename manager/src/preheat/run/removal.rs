@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use d7y_manager_core::{PeerKey, Progress};
-use d7y_manager_db::{DbError, JobState, Placement, PlacementState, Selection};
+use d7y_manager_db::{DbError, JobState, Placement, PlacementState};
 use d7y_origin::image::{ImageName, Version};
 use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::answer::Delivery;
@@ -11,12 +11,11 @@ use d7y_proto::scheduler::answer::Delivery;
 use super::{Prepared, Run};
 use crate::manager::Manager;
 use crate::preheat::content::Variant;
+use crate::preheat::driver::Site;
 use crate::preheat::fleet::View;
 use crate::preheat::order::{NEWEST_JOBS, Terms, is_removal};
 use crate::preheat::ownership::Intent;
-use crate::preheat::place::{self, NO_ANSWER, Schedulers};
-
-const TOO_OLD: &str = "the peer or its scheduler is too old to remove content; upgrade it";
+use crate::preheat::place::{self, NO_ANSWER};
 
 /// By peer and task.
 type Rows = BTreeMap<PeerKey, BTreeMap<usize, Placement>>;
@@ -63,13 +62,8 @@ impl Run {
     }
 
     /// Returns true if any peer has answered.
-    pub(super) async fn remove(
-        &mut self,
-        manager: &Manager,
-        schedulers: &Schedulers,
-        view: &View,
-        cluster: i64,
-    ) -> Result<bool, DbError> {
+    pub(super) async fn remove(&mut self, site: &Site, view: &View, cluster: i64) -> Result<bool, DbError> {
+        let Site { manager, schedulers, .. } = site;
         let mut open: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for peer in self.assigned.keys().filter(|(of, _)| *of == cluster) {
             if let (Progress::Running(_), Some(scheduler)) =
@@ -100,7 +94,7 @@ impl Run {
                 let removal = wire::query::Kind::Removal(wire::Removal { layers, files });
                 for answer in schedulers.query(scheduler, std::mem::take(&mut peers), removal).await {
                     let peer = (cluster, answer.peer.clone());
-                    if matches!(answer.delivery(), Delivery::Answered | Delivery::Unsupported) {
+                    if answer.delivery() == Delivery::Answered {
                         peers.push(answer.peer.clone());
                         self.note_removed(&mut rows, &peer, variant, &answer);
                     } else {
@@ -127,7 +121,7 @@ impl Run {
         if self.terms.args.image().is_some_and(|image| matches!(image.version, Version::Digest(_))) {
             return Ok(claims);
         }
-        let (jobs, _) = manager.db.jobs(None, &Selection::page(1, NEWEST_JOBS)).await?;
+        let jobs = manager.db.last_jobs(NEWEST_JOBS).await?;
         let mut removed = Vec::from_iter(self.terms.args.url.split('#').next().map(str::to_owned));
         for job in jobs.iter().filter(|job| job.cluster_ids().contains(&cluster)) {
             let Some(Terms { args, resolution, keep_seconds, is_own_only, .. }) = Terms::of(job) else {
@@ -159,7 +153,6 @@ impl Run {
                 Some(part) if answer.problem.is_empty() => {
                     (PlacementState::Done, part.freed_bytes, &*part.kept_because)
                 }
-                _ if answer.delivery() == Delivery::Unsupported => (PlacementState::Failed, 0, TOO_OLD),
                 _ => (PlacementState::Failed, 0, &*answer.problem),
             };
             let bytes = before.bytes_done.saturating_add(place::bytes(freed));

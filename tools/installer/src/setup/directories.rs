@@ -91,7 +91,7 @@ impl Directories {
         let default = data.default_path();
         let is_copy = |path: &Path| moving::is_copy(&below(root, path));
         let mut unrecorded = [configured.unwrap_or(&default), &default];
-        // Earlier releases ignore the record, so after going back to one the default directory may be in use.
+        // The daemons ignore the record, so the default directory is in use if the user has deleted the key.
         let in_use = (unrecorded[0] == default && !is_copy(&default)).then_some(default.as_path());
         // The user may have named the new store in the file, and its copy may have been interrupted.
         unrecorded.sort_by_key(|path| data == Data::Store && is_copy(path));

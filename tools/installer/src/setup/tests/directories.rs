@@ -224,7 +224,7 @@ fn a_failed_move_takes_back_an_edit_by_hand() {
 }
 
 #[test]
-fn the_directories_of_an_earlier_release_replace_a_stale_record() {
+fn default_directories_in_use_replace_a_stale_record() {
     let (host, journal) = (Host::new(), &mut Journal::default());
     host.configure("store: {directory: /data/p}", "rootDirectory: /data/s");
     host.set_up(WITH_EXTRA, journal);
