@@ -18,7 +18,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .codec_path("crate::codec::SmallBuffers")
         .skip_debug(masked)
         .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize, schemars::JsonSchema)]")
-        .type_attribute(".d7y.local.v1.DiskStatus", "#[derive(serde::Serialize, serde::Deserialize)]\n#[serde(rename_all = \"camelCase\")]")
+        .type_attribute(
+            ".d7y.local.v1.DiskStatus",
+            "#[derive(serde::Serialize, serde::Deserialize)]\n#[serde(rename_all = \"camelCase\")]",
+        )
         .bytes(".d7y.local.v1.FileBytes.bytes")
         .bytes(".d7y.scheduler.v1.RegistryResponse.body")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
