@@ -1,4 +1,4 @@
-//! Hosts that join with a token: their certificates, their tokens and their revocation (`docs/adr/0022`).
+//! Hosts that join with a token: their certificates, their tokens and their revocation (`docs/adr/0010`).
 
 use std::net::IpAddr;
 use std::ops::Range;

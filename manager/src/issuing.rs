@@ -1,4 +1,4 @@
-//! The manager's word on certificates, which all daemons are told (`docs/adr/0022`).
+//! The manager's word on certificates, which all daemons are told (`docs/adr/0010`).
 //!
 //! The rows are the truth. The list of revoked keys is read from them at the start, after each change and now and then, and kept in the
 //! manager's own identity, from where every answer to a daemon takes it.

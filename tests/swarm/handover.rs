@@ -120,7 +120,7 @@ async fn a_seed_without_room_for_a_layer_does_not_read_it() {
     site.seeds[1].wait_for_metric(FROM_ORIGIN, site.reference.size as f64).await;
 }
 
-/// The others do not believe that node's index, and share the blob: `docs/adr/0012`.
+/// The others do not believe that node's index, and share the blob: `docs/adr/0010`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_seed_drips_and_a_node_reads() {
     let site = Site::crowded(1).await;

@@ -1,4 +1,4 @@
-//! The clock and the key that all managers on one database share (`docs/adr/0031`).
+//! The clock and the key that all managers on one database share (`docs/adr/0015`).
 //!
 //! The database's clock is a row. Managers wind it on by their monotonic clocks and go by the furthest, so that no clock on
 //! any wall moves it, the server's neither. It stands while no manager runs.

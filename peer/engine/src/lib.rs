@@ -30,7 +30,7 @@
 //! 3. `fetch/downloader` copies those that another layer on the node has.
 //! 4. `fetch` requests the rest from the least busy peer, preferring nodes to seeds. It never waits for the scheduler or DNS, and asks
 //!    another peer if one is slow.
-//! 5. `pipeline` verifies and writes each chunk. If the disk is behind (`docs/adr/0063`) or the write fails, the container gets the
+//! 5. `pipeline` verifies and writes each chunk. If the disk is behind (`docs/adr/0055`) or the write fails, the container gets the
 //!    data from memory.
 //!
 //! # `d7y get`

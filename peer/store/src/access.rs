@@ -1,5 +1,5 @@
-//! The key of a task's table, the mark of a task that anybody may have (`docs/adr/0023`), and those of the repositories that have
-//! let this node read it (`docs/adr/0024`). Marks are files in the task's directory, and go with it.
+//! The key of a task's table, the mark of a task that anybody may have (`docs/adr/0006`), and those of the repositories that have
+//! let this node read it (`docs/adr/0006`). Marks are files in the task's directory, and go with it.
 //!
 //! The time of a proof is a file's modification time. The proof also records a [`WallClock`], so that its age stays right when the
 //! clock is set before the next reboot.

@@ -50,7 +50,7 @@
 //! a Frame, 0 means a frame that is always sent as stored, 1 a raw chunk that was not asked for with compression, 2 a raw chunk
 //! as one zstd frame with a content size of at most 1 MiB, and 3 a raw chunk that zstd did not shrink.
 //!
-//! Tickets (`docs/adr/0023`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a
+//! Tickets (`docs/adr/0006`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a
 //! Bind without one as that of an unknown layer: no bits, no Have, every chunk Missing. A ticket is the BLAKE3 of task and [`Channel`], keyed with the
 //! key of the blob in an Open and with that of the table in a Bind. So it is of no use on another connection.
 //!
@@ -64,7 +64,7 @@
 //! within [`ServerLimits::first_request`] of the handshake. The server answers with a Hello, and the client drops the frames before that. The new opening
 //! has its own ticket, grant, credit and connection number. A server may close at any time before its Hello, and the client then connects again.
 //!
-//! Joins (`docs/adr/0048`): a connection whose first request is a Join carries no other. The server sends on it batches of the lanes
+//! Joins (`docs/adr/0029`): a connection whose first request is a Join carries no other. The server sends on it batches of the lanes
 //! below demand that belong to the connection which it has joined, and the demanded pieces of files. The proof is derived from that
 //! connection's [`Channel`]. After an Open, every batch from the first join on is numbered, and the client takes them in that order. If a
 //! joined connection ends without a Join of number 0, all end.

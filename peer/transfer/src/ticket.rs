@@ -1,4 +1,4 @@
-//! Tickets: the proof that a client knows a key, good on one connection alone (`docs/adr/0023`).
+//! Tickets: the proof that a client knows a key, good on one connection alone (`docs/adr/0006`).
 
 use std::fmt;
 

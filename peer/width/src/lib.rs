@@ -1,4 +1,4 @@
-//! Chooses a number of connections from their measured rate, without I/O or a clock (`docs/adr/0053`).
+//! Chooses a number of connections from their measured rate, without I/O or a clock (`docs/adr/0021`).
 //!
 //! More connections help where an origin or the network limits each one. They only lengthen queues where the link is the limit, and
 //! stay idle where the sender or the reader is. So a [`Width`] tries more while all connections are busy, and keeps them if the rate

@@ -15,7 +15,7 @@
 //! Whoever connects checks the name of the port's component, whoever serves the names that a request needs ([`Caller::may_act_as`]).
 //! The secret's file also names the keys by which the cluster's seeds sign layer indexes.
 //!
-//! An authority of one's own takes the place of the secret by three files. Why all this is so: `docs/adr/0010` and `docs/adr/0022`.
+//! An authority of one's own takes the place of the secret by three files. Why all this is so: `docs/adr/0010` and `docs/adr/0010`.
 
 mod cluster_file;
 mod component;

@@ -1,4 +1,4 @@
-//! The cluster's budget at each origin host, given out in turns (`docs/adr/0026`).
+//! The cluster's budget at each origin host, given out in turns (`docs/adr/0021`).
 //!
 //! A peer says what it waits for, and is told all that it has been granted so far. Both are totals, so a newer message replaces an older
 //! one that has not been sent, and a scheduler that was started anew learns everything from the first.

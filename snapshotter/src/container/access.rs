@@ -1,4 +1,4 @@
-//! New containers of private images: the peer says whether the registry still lets this node in (`docs/adr/0024`).
+//! New containers of private images: the peer says whether the registry still lets this node in (`docs/adr/0006`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

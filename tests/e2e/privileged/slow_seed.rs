@@ -1,4 +1,4 @@
-//! A seed whose disk holds up a reader uploads the file from its origin (`docs/adr/0063`).
+//! A seed whose disk holds up a reader uploads the file from its origin (`docs/adr/0055`).
 
 use std::fs::{self, File};
 use std::net::TcpStream;

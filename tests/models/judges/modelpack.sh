@@ -24,7 +24,7 @@ publish() {
 }
 # copies NAME STATUS: how often the registry has sent it, in whole answers (200) or in parts (206).
 copies() { awk -v path="/v2/$1/blobs/" -v status="$2" '$6 == "\"GET" && index($7, path) && $9 == status {n += $10} END {printf "%.2f", n / '$BYTES'}' registry.log; }
-# The parts are those that each node reads for its ticket to a private blob (docs/adr/0023).
+# The parts are those that each node reads for its ticket to a private blob (docs/adr/0006).
 once() { is "$(copies "$1" 200) $(received one origin) $(received two origin)" = "1.00 0 0" && is "$(jq -n "$(copies "$1" 206) <= 0.04")" = true; }
 
 publish raw; publish tar --raw=false

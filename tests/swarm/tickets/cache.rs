@@ -1,4 +1,4 @@
-//! A node's own cache: proofs of access (`docs/adr/0024`).
+//! A node's own cache: proofs of access (`docs/adr/0006`).
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! New containers of cached images while the registry is down (`docs/adr/0024`). `tests/upgrade` has the stores of earlier releases.
+//! New containers of cached images while the registry is down (`docs/adr/0006`). `tests/upgrade` has the stores of earlier releases.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The waits for a slow disk: those of pieces that are to be written, and those of a seed's uploads (`docs/adr/0063`).
+//! The waits for a slow disk: those of pieces that are to be written, and those of a seed's uploads (`docs/adr/0055`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Decisions while a disk is slower than the network (`docs/adr/0063`).
+//! Decisions while a disk is slower than the network (`docs/adr/0055`).
 
 pub(crate) mod buffer;
 pub(crate) mod buffered;

@@ -1,4 +1,4 @@
-//! Holds back the pieces that no reader is about to take while this peer's disk is behind (`docs/adr/0063`).
+//! Holds back the pieces that no reader is about to take while this peer's disk is behind (`docs/adr/0055`).
 
 use d7y_types::{Lane, Moment};
 

@@ -1,4 +1,4 @@
-//! The limits of the write buffer, and of the pages that the disk has not taken yet (`docs/adr/0063`).
+//! The limits of the write buffer, and of the pages that the disk has not taken yet (`docs/adr/0055`).
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The waits and limits for disks that are slower than the network (`docs/adr/0063`).
+//! The waits and limits for disks that are slower than the network (`docs/adr/0055`).
 
 use std::time::Duration;
 

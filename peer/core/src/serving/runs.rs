@@ -37,7 +37,7 @@ impl ReadRuns {
     }
 
     /// Notes an upload. True at the beginning of a file, and in a run that is too long to be chance, so that a seed reads ahead only
-    /// where a reader will follow (`docs/adr/0063`).
+    /// where a reader will follow (`docs/adr/0055`).
     pub fn is_in_order(&mut self, task: TaskId, range: ByteRange) -> bool {
         self.note(task, range) > RUN_SLACK_BYTES || range.offset < RUN_SLACK_BYTES
     }

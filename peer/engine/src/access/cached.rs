@@ -1,4 +1,4 @@
-//! Decides whether a caller on this node may have cached content (`docs/adr/0024`). Every endpoint gets its bytes through this check.
+//! Decides whether a caller on this node may have cached content (`docs/adr/0006`). Every endpoint gets its bytes through this check.
 //!
 //! Content is cached under its digest, and any manifest, listing or command line can name a digest. An endpoint first has the origin
 //! admit the caller to the *source* that the caller names: a repository of a registry or hub, or a URL. [`Access::admit_cached`] then

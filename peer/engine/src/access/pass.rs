@@ -1,4 +1,4 @@
-//! The check of an asker's ticket (`docs/adr/0023`).
+//! The check of an asker's ticket (`docs/adr/0006`).
 //!
 //! It is made against what is about to be sent, and never against the name that the asker gives: while a task is opened, its pieces come
 //! now from one source and now from another.

@@ -1,5 +1,5 @@
 //! Proofs of access: this node's own containers have a private layer of its cache only by a repository that has let this node read it, and
-//! not too long ago (`docs/adr/0024`).
+//! not too long ago (`docs/adr/0006`).
 //!
 //! A proof is of one layer and one repository, and lies in the layer's directory. To have come by the layer under a name is the first.
 //! A proof never lapses where its repository serves the layer without a login; the module `visibility` finds that out.

@@ -1,4 +1,4 @@
-//! Finds out whether a repository serves a cached layer without a login, and records the answer beside the layer (`docs/adr/0024`).
+//! Finds out whether a repository serves a cached layer without a login, and records the answer beside the layer (`docs/adr/0006`).
 //!
 //! A node that is logged in reads public images with its login too, so a download does not tell. The peer asks while the registry
 //! answers, because the difference matters when it does not: a public image starts then, and a private one needs a proof of access.

@@ -1,4 +1,4 @@
-//! Uploads of pieces that a seed has on its disk and not in memory (`docs/adr/0063`).
+//! Uploads of pieces that a seed has on its disk and not in memory (`docs/adr/0055`).
 //!
 //! [`ColdReads`] times their reads. When [`DiskWaits`] finds that the disk holds up a reader, [`ColdRanges`] chooses ranges after each
 //! uploaded piece. They are read from the origin, and uploaded from the write buffer. The origin sends each piece at most once more.

@@ -1,4 +1,4 @@
-//! The key of a blob, made of the digests of one or two parts of it (`docs/adr/0023`). Who has the index has those digests; all others ask the
+//! The key of a blob, made of the digests of one or two parts of it (`docs/adr/0006`). Who has the index has those digests; all others ask the
 //! registry for the parts, with their own login.
 
 use d7y_image::{LayerIndex, Samples};

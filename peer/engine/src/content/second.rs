@@ -1,4 +1,4 @@
-//! The pieces that an origin has sent twice. A seed does not request those again to spare its disk (`docs/adr/0063`).
+//! The pieces that an origin has sent twice. A seed does not request those again to spare its disk (`docs/adr/0055`).
 
 use std::ops::Range;
 

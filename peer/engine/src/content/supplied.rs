@@ -1,5 +1,5 @@
 //! Reads a layer's blob through the nodes that wait for it, on a seed that the registry refuses or that cannot reach the registry
-//! (`docs/adr/0050`).
+//! (`docs/adr/0021`).
 //!
 //! A node lends the signed URL to which the registry redirects it, or else streams the bytes. If it leaves, the next node continues at
 //! the same offset. The builder verifies the blob as usual.

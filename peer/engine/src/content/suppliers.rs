@@ -1,4 +1,4 @@
-//! The nodes that can supply a layer to this seed, and the repositories for which it needs them (`docs/adr/0050`).
+//! The nodes that can supply a layer to this seed, and the repositories for which it needs them (`docs/adr/0021`).
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The fetch loop's part in keeping slow disks away from readers (`docs/adr/0063`).
+//! The fetch loop's part in keeping slow disks away from readers (`docs/adr/0055`).
 
 use d7y_peer_core::policy::{READ_LASTS, READER_NOTICE};
 use d7y_peer_core::{DiskBacklog, Event, Request, TaskEvent};

@@ -1,4 +1,4 @@
-//! Pieces of a new file that readers need long before the download reaches them (`docs/adr/0057`).
+//! Pieces of a new file that readers need long before the download reaches them (`docs/adr/0029`).
 //!
 //! A file is staged in order. A piece far ahead is fetched by itself into a scratch file: from the origin on the peer that reads it,
 //! and from the parent on every other peer. A download in ranges later takes it from there, so the origin sends it once.

@@ -1,4 +1,4 @@
-//! This peer's part in the cluster's budget at an origin host (`docs/adr/0026`).
+//! This peer's part in the cluster's budget at an origin host (`docs/adr/0021`).
 //!
 //! A request to a host that has a budget waits for its turn, which the scheduler gives; bytes are paid for after they have come. The session
 //! with the scheduler carries [`BudgetTurns::next_demand`] there and the grants back. Without a session nothing has a budget.

@@ -1,4 +1,4 @@
-//! Tells object storage and CDNs, which are built for parallel ranges, from all other servers (`docs/adr/0053`).
+//! Tells object storage and CDNs, which are built for parallel ranges, from all other servers (`docs/adr/0021`).
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! Keeps a slow disk out of the way of readers and containers (`docs/adr/0063`).
+//! Keeps a slow disk out of the way of readers and containers (`docs/adr/0055`).
 //!
 //! The core's [`BufferRules`](d7y_peer_core::BufferRules) decide which pieces wait in memory, where readers and uploads find them. One thread
 //! of the [`WriteBuffer`] sends written pages to the disk in short steps, and then moves as many pieces to the page cache as the disk has

@@ -1,4 +1,4 @@
-//! Generated histories of one node that reads one file onto a slow disk (`docs/adr/0063`).
+//! Generated histories of one node that reads one file onto a slow disk (`docs/adr/0055`).
 //!
 //! The node runs the core and the write buffer's rules that ship. The engine around them, the disk and the origin are models. A seed draws
 //! the rates, the memory, the file, its readers and the faults. [`play`] checks these promises:

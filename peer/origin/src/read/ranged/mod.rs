@@ -1,4 +1,4 @@
-//! Reads a blob or file in order: from object storage in parallel ranges, and from any other server in one response (`docs/adr/0053`).
+//! Reads a blob or file in order: from object storage in parallel ranges, and from any other server in one response (`docs/adr/0021`).
 //!
 //! The first request decides. If it has reached storage, its response is the first range, and [`Ranged`] requests the others. `share`
 //! divides a host's connections and the memory among downloads.
