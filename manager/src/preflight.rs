@@ -14,8 +14,10 @@ impl DaemonConfig for Config {
     fn shutdown(&self) -> &ShutdownConfig {
         &self.shutdown
     }
+}
 
-    fn preflight(&self, checks: &mut Preflight<'_>) {
+impl Config {
+    pub(crate) fn preflight(&self, checks: &mut Preflight<'_>) {
         let has_directory = checks.directory(&self.directory, DIRECTORY);
         checks.address(self.rest.listen, "rest.listen");
         checks.address(self.grpc.listen, "grpc.listen");

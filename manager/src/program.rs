@@ -24,7 +24,7 @@ pub fn main(version: &'static str) -> ExitCode {
 }
 
 fn run(version: &'static str) -> ExitCode {
-    DAEMON.with_version(version).main(|config, tasks| async move {
+    DAEMON.with_version(version).main(crate::config::Config::preflight, |config, tasks| async move {
         let running = start(config, &tasks).await?;
         if let Some(password) = running.first_password {
             println!(

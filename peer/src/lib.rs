@@ -12,8 +12,6 @@
 #![recursion_limit = "256"] // The check that a connection's future is `Send` needs more than the default.
 mod care;
 mod cluster;
-mod config;
-mod daemon;
 mod front;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -24,9 +22,12 @@ mod reloadable;
 mod services;
 mod start;
 
+use d7y_peer_config as config;
+
 pub use cluster::report::{doctor_file, snapshotter_marker};
-pub use config::{Config, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role};
-pub use daemon::DAEMON;
+pub use d7y_peer_config::{
+    Config, DAEMON, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role,
+};
 pub use front::status;
 pub use program::{described_metrics, main};
 pub use start::{Running, start};

@@ -24,8 +24,7 @@ use crate::care::{erofs_cache, load, memory, reboot, written};
 use crate::cluster::control::Control;
 use crate::cluster::gossip::Gossip;
 use crate::cluster::gossip::metrics::GossipMetrics;
-use crate::config::{Config, FileTrust, IndexTrustConfig, Role, origin_faults};
-use crate::daemon::DAEMON;
+use crate::config::{Config, DAEMON, FileTrust, IndexTrustConfig, PrivateContent, Role, origin_faults};
 use crate::front::doors::Listeners;
 use crate::front::fd_store::FdStore;
 use crate::front::local::LocalService;
@@ -355,7 +354,7 @@ fn engine_config(config: &Config) -> EngineConfig {
         origin_fallback_after: config.fetch.origin_fallback_after.get(),
         zstd_level: config.fetch.zstd_level,
         layer_connections: config.fetch.layer_connections.map(usize::from),
-        private_content: config.access.private_content,
+        asks_for_tickets: config.access.private_content == PrivateContent::Proven,
         proof_lifetime: config.access.proof_lifetime.get(),
     }
 }

@@ -146,8 +146,10 @@ impl DaemonConfig for Config {
     fn reloadable() -> Vec<&'static str> {
         vec!["log.level", "originBudgets", "schedule"]
     }
+}
 
-    fn preflight(&self, checks: &mut Preflight<'_>) {
+impl Config {
+    pub(crate) fn preflight(&self, checks: &mut Preflight<'_>) {
         checks.address(self.server.listen, "server.listen");
         checks.address(self.metrics.listen, "metrics.listen");
         checks.require(crate::manager::identity(self));

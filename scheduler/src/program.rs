@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::{Config, DAEMON, run_with};
 
 pub fn main(version: &'static str) -> ExitCode {
-    DAEMON.with_version(version).main_with_reloads(|config, tasks, reloads| async move {
+    DAEMON.with_version(version).main_with_reloads(Config::preflight, |config, tasks, reloads| async move {
         run_with(Config::clone(&config), &tasks, Some(reloads)).await.map(drop)
     })
 }

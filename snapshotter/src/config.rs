@@ -291,8 +291,10 @@ impl DaemonConfig for Config {
     fn shutdown(&self) -> &ShutdownConfig {
         &self.shutdown
     }
+}
 
-    fn preflight(&self, checks: &mut Preflight<'_>) {
+impl Config {
+    pub(crate) fn preflight(&self, checks: &mut Preflight<'_>) {
         checks.socket(&self.socket, "socket");
         if self.containerd.socket.is_some() {
             checks.socket(&self.image_service(), "imageService");

@@ -15,7 +15,7 @@ pub fn main(version: &'static str) -> ExitCode {
         return outcome.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let protection = protect_from_reclaim();
-    DAEMON.with_version(version).main(|config, tasks| {
+    DAEMON.with_version(version).main(crate::config::Config::preflight, |config, tasks| {
         // In the log, and not where somebody only asks for the version.
         for (what, outcome) in &protection {
             if let Err(error) = outcome {

@@ -8,8 +8,6 @@ use d7y_identity::Identity;
 use d7y_origin::Origin;
 use d7y_peer_core::Policy;
 use d7y_types::Role;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::cluster::seeds::SeedBook;
@@ -26,7 +24,8 @@ pub struct EngineConfig {
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
     pub layer_connections: Option<usize>,
-    pub private_content: PrivateContent,
+    /// False if all members of the cluster may download private content.
+    pub asks_for_tickets: bool,
     pub proof_lifetime: Duration,
 }
 
@@ -38,15 +37,6 @@ impl EngineConfig {
     pub fn role(&self) -> Role {
         if self.seed { Role::Seed } else { Role::Node }
     }
-}
-
-/// The peers that are given private content.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PrivateContent {
-    #[default]
-    Proven,
-    Members,
 }
 
 /// The services that the daemon creates, and shares with the engine.

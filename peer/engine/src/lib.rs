@@ -78,7 +78,7 @@ pub mod trust;
 #[cfg(test)]
 mod testing;
 
-pub use config::{EngineConfig, EngineParts, PrivateContent};
+pub use config::{EngineConfig, EngineParts};
 pub use content::names::Asker;
 pub use content::{blob_of, is_named_by_diff_id};
 pub use d7y_chassis::clock;

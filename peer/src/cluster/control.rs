@@ -16,8 +16,7 @@ use crate::cluster::gossip::Gossip;
 use crate::cluster::gossip::metrics::GossipMetrics;
 use crate::cluster::roster::Roster;
 use crate::cluster::session;
-use crate::config::{Config, Role};
-use crate::daemon::DAEMON;
+use crate::config::{Config, DAEMON, Role};
 use crate::services::Services;
 use d7y_peer_engine::cluster::seeds::SeedBook;
 

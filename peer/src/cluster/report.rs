@@ -11,8 +11,7 @@ use d7y_peer_engine::cluster::starts::MAX_TEXT_CHARS;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
 use d7y_store::{Layer, Tenure};
 
-use crate::config::{Config, Role};
-use crate::daemon::DAEMON;
+use crate::config::{Config, DAEMON, Role};
 use crate::overview::RiskView;
 use crate::services::Services;
 use d7y_peer_engine::metrics::{BySource, Source};

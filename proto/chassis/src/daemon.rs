@@ -88,9 +88,6 @@ pub trait DaemonConfig: Loadable + Send + Sync + 'static {
     fn kept_settings(&self) -> Option<PathBuf> {
         None
     }
-
-    /// Checks what the start needs besides a valid configuration, for `--check-config`. Must not write.
-    fn preflight(&self, _checks: &mut Preflight<'_>) {}
 }
 
 /// Who a daemon is.
@@ -109,22 +106,23 @@ const TRIM_THRESHOLD_BYTES: &str = "131072";
 
 impl Daemon {
     /// Runs the daemon to its end. `start` binds every socket, spawns the tasks and returns; the daemon then
-    /// serves until a signal or a fatal task.
+    /// serves until a signal or a fatal task. `preflight` checks what the start needs besides a valid configuration, for
+    /// `--check-config`. It must not write.
     ///
     /// Exit codes: 0 after an orderly stop, 78 for a faulty configuration, 75 when the daemon runs already, 73 for a
     /// directory that cannot be used, 69 for an address that cannot be had, 65 for data of another version, 1 for any
     /// other failure, 130 or 143 for a second signal.
-    pub fn main<C, F, Fut>(self, start: F) -> ExitCode
+    pub fn main<C, F, Fut>(self, preflight: fn(&C, &mut Preflight<'_>), start: F) -> ExitCode
     where
         C: DaemonConfig + Clone,
         F: FnOnce(C, Tasks) -> Fut,
         Fut: Future<Output = anyhow::Result<()>>,
     {
-        self.main_with_reloads(|config, tasks, _| start(config, tasks))
+        self.main_with_reloads(preflight, |config, tasks, _| start(config, tasks))
     }
 
     /// [`Daemon::main`] for a daemon with reloadable keys of its own.
-    pub fn main_with_reloads<C, F, Fut>(self, start: F) -> ExitCode
+    pub fn main_with_reloads<C, F, Fut>(self, preflight: fn(&C, &mut Preflight<'_>), start: F) -> ExitCode
     where
         C: DaemonConfig + Clone,
         F: FnOnce(C, Tasks, Reloads<C>) -> Fut,
@@ -132,7 +130,7 @@ impl Daemon {
     {
         let args = self.args(&self.command().get_matches()).unwrap_or_else(|error| error.exit());
         if args.check_config {
-            return self.check::<C>(args);
+            return self.check(args, preflight);
         }
         let loaded: Loaded<C> = match config::load_managed(self.name, &args, None) {
             Ok(loaded) => loaded,
@@ -228,7 +226,7 @@ impl Daemon {
     }
 
     /// Prints every error that would stop the start, and returns the exit code of the first.
-    fn check<C: DaemonConfig>(self, mut args: DaemonArgs) -> ExitCode {
+    fn check<C: DaemonConfig>(self, mut args: DaemonArgs, preflight: fn(&C, &mut Preflight<'_>)) -> ExitCode {
         let installed = self.name.installed_config();
         if args.config.is_none() && installed.symlink_metadata().is_ok() {
             eprintln!(
@@ -239,7 +237,7 @@ impl Daemon {
             args.config = Some(installed);
         }
         let errors = match config::load_managed::<C>(self.name, &args, None) {
-            Ok(loaded) => Preflight::run(self.name.as_str(), |checks| loaded.config.preflight(checks)),
+            Ok(loaded) => Preflight::run(self.name.as_str(), |checks| preflight(&loaded.config, checks)),
             Err(error) => vec![error.into()],
         };
         let codes: Vec<_> = errors.iter().map(|error| self.refuse(error)).collect();

@@ -81,7 +81,7 @@ impl Args {
         Ok(Self { url: request.access.location.source.clone(), choice, ..self.clone() })
     }
 
-    fn restrict(&self, mut config: d7y_peer::Config) -> d7y_peer::Config {
+    fn restrict(&self, mut config: d7y_peer_config::Config) -> d7y_peer_config::Config {
         if self.volume {
             config.origin = config.origin.for_tenant();
         }

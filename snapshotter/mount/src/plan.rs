@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use d7y_command::files::Choice;
 use d7y_command::room;
 use d7y_origin::{TreeProtocol, without_samples};
-use d7y_peer::Config;
+use d7y_peer_config::Config;
 use d7y_proto::local::Header;
 use d7y_types::{FileVersion, Sha256Digest};
 use d7y_volume::{Reason, Request, Version};

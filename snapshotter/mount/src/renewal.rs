@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use d7y_command::files::Choice;
-use d7y_peer::Config;
+use d7y_peer_config::Config;
 use d7y_sources::Source;
 use d7y_volume::{Access, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

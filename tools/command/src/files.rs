@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use d7y_peer::Config;
+use d7y_peer_config::Config;
 use d7y_sources::args::{self, Hdfs, HubAccess, Purpose, Storage, digest, glob};
 use d7y_types::Sha256Digest;
 use globset::Glob;

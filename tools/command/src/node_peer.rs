@@ -24,7 +24,7 @@ pub struct NodePeer {
 
 impl NodePeer {
     /// Defaults where the usual file is not there.
-    pub fn config(&self) -> anyhow::Result<d7y_peer::Config> {
+    pub fn config(&self) -> anyhow::Result<d7y_peer_config::Config> {
         if is_forbidden(&self.peer, Access::READ_OK) {
             anyhow::bail!("cannot read {}: permission denied; use sudo", self.peer.display());
         }
@@ -32,11 +32,11 @@ impl NodePeer {
     }
 
     /// As [`Self::config`]. A user who cannot read the usual file gets the settings that the peer publishes for downloads.
-    pub fn config_for_downloads(&self) -> anyhow::Result<d7y_peer::Config> {
+    pub fn config_for_downloads(&self) -> anyhow::Result<d7y_peer_config::Config> {
         if !is_forbidden(&self.peer, Access::READ_OK) {
             return self.config();
         }
-        let public = d7y_peer::Config::default().local.public_file();
+        let public = d7y_peer_config::Config::default().local.public_file();
         let public = Some(public).filter(|public| self.peer == Path::new(USUAL) && public.exists());
         let public = public.with_context(|| {
             format!("cannot read {}: permission denied; use sudo, or {GROUP_REMEDY}", self.peer.display())
@@ -44,7 +44,7 @@ impl NodePeer {
         Ok(self.with_socket(load(Some(public))?))
     }
 
-    fn with_socket(&self, mut config: d7y_peer::Config) -> d7y_peer::Config {
+    fn with_socket(&self, mut config: d7y_peer_config::Config) -> d7y_peer_config::Config {
         let local = &mut config.local;
         if let Some(socket) = &self.socket {
             local.socket.clone_from(socket);
@@ -68,7 +68,7 @@ fn is_forbidden(path: &Path, wanted: Access) -> bool {
     access(path, wanted) == Err(Errno::ACCESS)
 }
 
-pub fn config_of(text: Option<&str>) -> anyhow::Result<d7y_peer::Config> {
+pub fn config_of(text: Option<&str>) -> anyhow::Result<d7y_peer_config::Config> {
     let Some(text) = text else { return load(None) };
     let file = rustix::fs::memfd_create("peer.yaml", rustix::fs::MemfdFlags::CLOEXEC)?;
     let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
@@ -76,6 +76,7 @@ pub fn config_of(text: Option<&str>) -> anyhow::Result<d7y_peer::Config> {
     load(Some(path))
 }
 
-fn load(file: Option<PathBuf>) -> anyhow::Result<d7y_peer::Config> {
-    Ok(config::load(d7y_peer::DAEMON.name, &DaemonArgs { config: file, ..DaemonArgs::default() })?.config)
+fn load(file: Option<PathBuf>) -> anyhow::Result<d7y_peer_config::Config> {
+    Ok(config::load(d7y_peer_config::DAEMON.name, &DaemonArgs { config: file, ..DaemonArgs::default() })?
+        .config)
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use d7y_peer::Config;
 use d7y_peer_client::LocalClient;
+use d7y_peer_config::Config;
 
 use crate::table::amount;
 

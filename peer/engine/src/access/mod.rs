@@ -38,7 +38,7 @@ use self::blocklist::Blocklist;
 use self::shown::Shown;
 use crate::bounded::Lru;
 use crate::clock;
-use crate::config::{EngineParts, PrivateContent};
+use crate::config::EngineParts;
 use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::content::key::{self, KeyKind};
 use crate::content::{FINGERPRINT, OriginReads, blob_of, is_guarded, plain_file};
@@ -104,7 +104,7 @@ impl Access {
 
     /// False where all members of the cluster are given everything.
     pub fn asks_for_tickets(&self) -> bool {
-        self.parts.config.private_content == PrivateContent::Proven
+        self.parts.config.asks_for_tickets
     }
 
     pub fn blocklist(&self) -> &Blocklist {

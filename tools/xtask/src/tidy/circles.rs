@@ -9,6 +9,7 @@ use super::{paths::Paths, ratchet::ratchet, sources::Tree};
 /// The largest circle of each source directory that has one.
 const LARGEST: &[(&str, usize)] = &[
     ("peer", 2),
+    ("peer/config", 2),
     ("peer/core", 5),
     ("peer/engine", 2),
     ("peer/origin", 5),

@@ -45,6 +45,10 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/manager-client", &["chassis", "identity", "proto", "types"]),
     ("snapshotter", &["chassis", "fuse", "image", "peer-client", "proto", "types", "volume"]),
     (
+        "peer/config",
+        &["chassis", "identity", "image", "manager-client", "origin", "peer-core", "proto", "store", "types"],
+    ),
+    (
         "peer",
         &[
             "chassis",
@@ -56,6 +60,7 @@ const USES: &[(&str, &[&str])] = &[
             "manager-client",
             "origin",
             "peer-client",
+            "peer-config",
             "peer-core",
             "proto",
             "scheduler",
@@ -70,15 +75,15 @@ const USES: &[(&str, &[&str])] = &[
         &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"],
     ),
     ("tools/sources", &["origin", "peer-client", "proto", "types", "volume"]),
-    ("tools/command", &["chassis", "peer", "peer-client", "sources", "types"]),
+    ("tools/command", &["chassis", "peer-client", "peer-config", "sources", "types"]),
     (
         "snapshotter/mount",
         &[
             "command",
             "fuse",
             "origin",
-            "peer",
             "peer-client",
+            "peer-config",
             "peer-core",
             "proto",
             "sources",

@@ -1,3 +1,6 @@
+//! The peer's configuration file, for the daemon and for the commands that read it.
+
+mod daemon;
 mod erofs_cache;
 mod fault;
 mod gossip;
@@ -10,6 +13,7 @@ mod rates;
 mod s3;
 mod topology;
 
+pub use daemon::DAEMON;
 pub use erofs_cache::ErofsCacheConfig;
 use fault::fault_if;
 pub use gossip::{GossipConfig, LayerTrust};
@@ -34,7 +38,6 @@ use d7y_image::{IndexSigner, TrustedKeys};
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::OriginConfig;
 use d7y_peer_core::policy::SCHEDULERS_WORD;
-pub use d7y_peer_engine::PrivateContent;
 use d7y_store::file_system_bytes;
 use d7y_types::is_address;
 use schemars::JsonSchema;
@@ -205,6 +208,15 @@ pub struct AccessConfig {
     /// How long new containers may use a cached private layer after the registry last confirmed this node's access. Access is checked again
     /// after half of this time. Running containers are not affected.
     pub proof_lifetime: HumanDuration,
+}
+
+/// The peers that are given private content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PrivateContent {
+    #[default]
+    Proven,
+    Members,
 }
 
 impl Default for AccessConfig {
@@ -399,7 +411,7 @@ impl Validate for Config {
 }
 
 /// With their keys as the configuration has them.
-pub(crate) fn origin_faults(faults: &[d7y_origin::ConfigFault]) -> Vec<Fault> {
+pub fn origin_faults(faults: &[d7y_origin::ConfigFault]) -> Vec<Fault> {
     faults.iter().map(|fault| Fault::new(fault.key(), fault.problem()).within("origin")).collect()
 }
 

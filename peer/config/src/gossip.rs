@@ -52,14 +52,14 @@ impl GossipConfig {
 
 impl Config {
     /// The IP address at which other members reach this peer, if the configuration has one.
-    pub(crate) fn gossip_ip(&self) -> Option<IpAddr> {
+    pub fn gossip_ip(&self) -> Option<IpAddr> {
         let addresses =
             [self.gossip.advertise, Some(self.gossip.listen), self.transfer.advertise.parse().ok()];
         addresses.into_iter().flatten().map(|address| address.ip()).find(|ip| !ip.is_unspecified())
     }
 
     /// Checks that this host holds the cluster's signing key if and only if `gossip.layerTrust` says so. Reads the disk.
-    pub(crate) fn check_layer_trust(&self) -> Result<(), ConfigError> {
+    pub fn check_layer_trust(&self) -> Result<(), ConfigError> {
         let (trust, file) = (&self.index_trust, self.index_trust.signing_key_file.display());
         let has_file = trust.signing_key_file.exists();
         let problem = match self.gossip.layer_trust.filter(|_| self.gossip.is_enabled()) {
