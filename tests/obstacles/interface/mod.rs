@@ -130,6 +130,6 @@ impl Tree {
     }
 
     fn protos(&self) -> PathBuf {
-        self.0.join("proto/protos")
+        self.0.join("proto/api/protos")
     }
 }

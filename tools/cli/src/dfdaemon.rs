@@ -1,4 +1,4 @@
-//! `d7y dfdaemon`: Dragonfly's `DownloadTask` on a Unix socket, for modctl and model-csi-driver (`proto/protos/dfdaemon.proto`).
+//! `d7y dfdaemon`: Dragonfly's `DownloadTask` on a Unix socket, for modctl and model-csi-driver (`proto/api/protos/dfdaemon.proto`).
 //!
 //! Callers name paths to write to. So this is a process beside them, with their view of the file system, and no door of the peer.
 

@@ -8,9 +8,9 @@ const CONFIGURATION: &str = "docs/reference/configuration.md";
 const ERRORS: &str = "docs/reference/errors.md";
 /// Where reason codes are made: the file, and the enum of which each value is one.
 const REASONS: &[(&str, &str)] = &[
-    ("proto/protos/local.proto", "enum Reason {"),
+    ("proto/api/protos/local.proto", "enum Reason {"),
     ("snapshotter/src/metrics.rs", "pub enum PrepareOutcome {"),
-    ("proto/types/src/failure.rs", "pub enum FailureCode {"),
+    ("proto/api/types/src/failure.rs", "pub enum FailureCode {"),
 ];
 /// Values that are no failure.
 const NO_FAILURE: &[&str] = &["Unspecified", "Lazy"];
