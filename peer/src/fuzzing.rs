@@ -1,6 +1,6 @@
 //! Ways into the parsers of what strangers say.
 
-use crate::front::{mirror, proxy, s3};
+use crate::endpoints::{mirror, proxy, s3};
 use d7y_peer_engine::traces::{MAX_TRACE_CHUNKS, chunks_of, decode};
 
 /// An access trace.

@@ -19,8 +19,8 @@ use prost::Message;
 
 use crate::access::{Access, proofs};
 use crate::config::EngineParts;
-use crate::content::blob_of;
-use crate::open::Opener;
+use crate::index::Opener;
+use crate::origin::blob_of;
 use crate::traces::Shelf;
 use crate::{progress, stored};
 

@@ -8,7 +8,7 @@ use d7y_types::TaskId;
 use parking_lot::Mutex;
 
 use crate::bounded::Lru;
-use crate::content::names::MAX_TASKS;
+use crate::origin::names::MAX_TASKS;
 
 /// The rates of this host, those of applications, and those of single tasks for which somebody has named one.
 /// Of more than [`MAX_TASKS`] tasks, the one that was slowed down longest ago loses its limit.

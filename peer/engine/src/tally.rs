@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelValue;
 
 use crate::bounded::Lru;
-use crate::content::names::MAX_TASKS;
+use crate::origin::names::MAX_TASKS;
 
 /// The source of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]

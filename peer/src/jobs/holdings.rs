@@ -47,7 +47,7 @@ impl Holdings {
                     layer.recheck().chunk(number).and_then(|()| self.store.take_duplicate(layer, number)),
                 ),
                 Role::Node if layer.readable().get(number) => {}
-                // `care::dedup` copies these at the disk's rate.
+                // `maintenance::dedup` copies these at the disk's rate.
                 Role::Node
                     if self.store.disk_state().is_behind && duplicates.binary_search(&number).is_ok() => {}
                 Role::Node => drop(self.store.recover(layer, number)),

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
+use d7y_concurrency::Meter;
 use d7y_image::{MAX_CHUNK_BYTES, decompress_into};
-use d7y_width::Meter;
 use tokio::time::Instant;
 use zstd::bulk::Compressor;
 

@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_concurrency::{JOINED_PER_PARENT, Limits};
 use d7y_identity::Component;
-use d7y_width::{JOINED_PER_PARENT, Limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};

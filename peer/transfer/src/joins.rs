@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use d7y_concurrency::JOINED_PER_SERVER;
 use d7y_identity::Party;
-use d7y_width::JOINED_PER_SERVER;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use d7y_concurrency::{Limits, Width};
 use d7y_peer_core::{Bits, Core, ParentId, Policy, Relay, Signs, Stock};
 use d7y_scheduler_core::{HoldState, PeerInfo};
 use d7y_types::{Moment, OpenFailure, Role};
-use d7y_width::{Limits, Width};
 
 use crate::disk::Queues;
 use crate::incident::Condition;

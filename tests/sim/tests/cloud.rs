@@ -1,7 +1,7 @@
 //! A cloud's network, which limits each connection to the origin and each flow between peers.
 
+use d7y_concurrency::JOINED_PER_SERVER;
 use d7y_sim::{Reading, Settings, run};
-use d7y_width::JOINED_PER_SERVER;
 
 fn cold(settings: Settings) -> Settings {
     Settings { is_seeded: false, streams_ahead: true, ..settings }

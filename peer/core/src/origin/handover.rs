@@ -5,8 +5,8 @@
 //! would last several times as long again. The scheduler takes few offers for each task, and a read that has not failed is offered only
 //! if plain pulls by the waiting peers would cost the origin at least as many requests (`docs/adr/0021`).
 
+use d7y_concurrency::Meter;
 use d7y_types::Moment;
-use d7y_width::Meter;
 
 use crate::policy::{
     CRAWL_BYTES_PER_SECOND, DRIP_REPORTS, OFFER_AFTER, READS_WITH_HANDOVERS, REST_TIMES, WORTH_RESUMING_BYTES,

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
+use d7y_concurrency::Meter;
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role};
-use d7y_width::Meter;
 
 use crate::policy::{
     FILL, FIRST_GUESS_BYTES_PER_SECOND, HANGS, HANGS_IF_LATE, HANGS_IF_SILENT, LEAST_BYTES_PER_SECOND,

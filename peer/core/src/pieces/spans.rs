@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use d7y_concurrency::Meter;
 use d7y_types::{Lane, Moment, Span};
-use d7y_width::Meter;
 
 use crate::pieces::blocks::Blocks;
 use crate::pieces::unheld::Unheld;

@@ -19,10 +19,10 @@ use d7y_types::{Content, FailureCode};
 
 use super::user::{self, Requester};
 use super::{Access, proofs};
-use crate::content::key::{self, KeyKind};
-use crate::content::names::is_of_same_registry;
-use crate::content::{blob_of, is_guarded, is_local, plain_file};
 use crate::failure::{OpenFailure, unavailable};
+use crate::origin::key::{self, KeyKind};
+use crate::origin::names::is_of_same_registry;
+use crate::origin::{blob_of, is_guarded, is_local, plain_file};
 use crate::stored;
 
 /// The node's copy of some content.

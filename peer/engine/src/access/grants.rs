@@ -8,7 +8,7 @@ use d7y_transfer::Grant;
 use d7y_types::{ByteRange, Content, FailureCode};
 
 use super::Access;
-use crate::content::{blob_of, can_be_supplied};
+use crate::origin::{blob_of, can_be_supplied};
 
 impl Access {
     /// A grant for a seed that lacks this node's login: a token that opens the layer's repository and nothing else.

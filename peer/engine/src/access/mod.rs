@@ -39,10 +39,10 @@ use self::shown::Shown;
 use crate::bounded::Lru;
 use crate::clock;
 use crate::config::EngineParts;
-use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
-use crate::content::key::{self, KeyKind};
-use crate::content::{FINGERPRINT, OriginReads, blob_of, is_guarded, plain_file};
 use crate::failure::{OpenFailure, of_origin};
+use crate::origin::answers::{Answers, MAX_REMEMBERED, id_of};
+use crate::origin::key::{self, KeyKind};
+use crate::origin::{FINGERPRINT, OriginReads, blob_of, is_guarded, plain_file};
 use crate::progress::Provenance;
 use crate::stored;
 

@@ -11,9 +11,9 @@ use d7y_types::{Content, FailureCode};
 use tokio::sync::watch;
 
 use super::Access;
-use crate::content::can_be_supplied;
-use crate::content::key::KeyKind;
 use crate::failure::{OpenFailure, declined, failed};
+use crate::origin::can_be_supplied;
+use crate::origin::key::KeyKind;
 use crate::progress::{self, Progress, Provenance, WORKING_EVERY};
 
 /// An asker's right to the task that it opens. A refusal is the last word to it.

@@ -14,10 +14,10 @@ use d7y_types::{Content, FailureCode, registry_host};
 use futures_util::future::{join_all, try_join_all};
 
 use super::Access;
-use crate::content::answers::id_of;
-use crate::content::blob_of;
-use crate::content::names::Asker;
 use crate::failure::{self, OpenFailure, unavailable};
+use crate::origin::answers::id_of;
+use crate::origin::blob_of;
+use crate::origin::names::Asker;
 use crate::{progress, stored};
 
 /// For the answers of registries about one layer, with all attempts.

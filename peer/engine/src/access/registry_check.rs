@@ -7,8 +7,8 @@ use d7y_types::Content;
 use tokio::sync::watch;
 
 use super::Access;
-use crate::content::names::Asker;
 use crate::failure::{OpenFailure, passing, unavailable};
+use crate::origin::names::Asker;
 use crate::progress::reporter::Reporter;
 use crate::progress::{Outcome, Progress};
 use crate::stored;

@@ -14,8 +14,8 @@ use rand::RngExt;
 use tokio::sync::watch;
 
 use crate::bounded::Lru;
-use crate::content::names::is_of_same_registry;
 use crate::failure::unavailable;
+use crate::origin::names::is_of_same_registry;
 use crate::progress::reporter::Reporter;
 use crate::progress::{Outcome, Progress};
 

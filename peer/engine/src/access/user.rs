@@ -6,8 +6,8 @@ use d7y_origin::{FileAccess, TreeProtocol};
 use d7y_types::{Content, FileRef};
 
 use super::Access;
-use crate::content::is_guarded;
 use crate::failure::{OpenFailure, unavailable};
+use crate::origin::is_guarded;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requester {

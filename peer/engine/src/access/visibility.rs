@@ -13,9 +13,9 @@ use d7y_types::Content;
 use super::Access;
 use crate::access::proofs::place;
 use crate::clock;
-use crate::content::answers::id_of;
-use crate::content::blob_of;
-use crate::content::names::Name;
+use crate::origin::answers::id_of;
+use crate::origin::blob_of;
+use crate::origin::names::Name;
 use crate::stored;
 
 /// A repository that refused a request without a login is asked at most this often, so that an image costs one request.

@@ -18,10 +18,10 @@ use tokio::time::MissedTickBehavior;
 use super::images::{Images, blob_task};
 use crate::clock;
 use crate::config::EngineParts;
-use crate::content::names::Asker;
 use crate::fetch::dedup::Urgency;
 use crate::fetch::downloader::Downloader;
-use crate::open::Opener;
+use crate::index::Opener;
+use crate::origin::names::Asker;
 use crate::progress::Outcome;
 
 pub struct Completer {

@@ -18,8 +18,8 @@ use d7y_store::{Layer, Store};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use tokio::sync::Mutex;
 
-use crate::content::{RecentTasks, blob_of};
 use crate::failure::chain;
+use crate::origin::{RecentTasks, blob_of};
 
 /// The fetch loop lets go of the files of a layer that has gone within a second, and only then is their space free.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);

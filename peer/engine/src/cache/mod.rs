@@ -22,7 +22,7 @@ use d7y_types::{Content, FileRef, FileVersion, TaskId};
 use crate::config::EngineParts;
 use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
-use crate::open::Opener;
+use crate::index::Opener;
 use crate::stored;
 
 /// The store announces no changes, so the inventory, the metrics and the EROFS cache check it this often.

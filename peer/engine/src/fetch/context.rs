@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::config::EngineParts;
-use crate::content::OriginReads;
 use crate::fetch::handle::Fetcher;
 use crate::fetch::haves::Haves;
+use crate::origin::OriginReads;
 
 /// The state that the fetch loop shares with the tasks that work for it.
 pub struct FetchContext {

@@ -11,8 +11,8 @@ use d7y_transfer::Client;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::content::slots::Slot;
 use crate::failure::chain;
+use crate::origin::slots::Slot;
 use crate::pipeline::Settled;
 
 /// Commands that may wait for the loop; a full queue slows whoever sends.

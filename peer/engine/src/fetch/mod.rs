@@ -29,7 +29,7 @@ use self::handle::{Command, Interest, MAX_COMMANDS, ReadKind, Wanted, Work, unre
 use self::links::Links;
 use self::spans::Seekable;
 use crate::clock;
-use crate::content::slots::Slot;
+use crate::origin::slots::Slot;
 
 struct FetchLoop {
     context: Arc<FetchContext>,

@@ -6,7 +6,7 @@ use super::*;
 use crate::cluster::Cluster;
 use crate::cluster::seeds::SeedBook;
 use crate::config::{EngineConfig, EngineParts, PrivateContent};
-use crate::content::OriginReads;
+use crate::origin::OriginReads;
 use crate::pipeline::Settled;
 use crate::testing::TestStore;
 use crate::trust::{Trust, TrustConfig};

@@ -9,9 +9,9 @@ use d7y_peer_core::{Refusal, Sign};
 use d7y_store::{Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode};
 
-use crate::content::{OriginReads, stage};
 use crate::failure::{OpenFailure, internal, unavailable};
 use crate::metrics::{Metrics, Source};
+use crate::origin::{OriginReads, stage};
 use crate::pipeline::ordered::Ordered;
 use crate::progress::reporter::Reporter;
 use crate::trust::Trust;

@@ -13,10 +13,10 @@ use super::Files;
 use super::sent::SentFile;
 use crate::access::cached::Cached;
 use crate::access::user::Requester;
-use crate::content::blob_of;
-use crate::content::body::{BlobParts, Stream};
 use crate::failure::{OpenFailure, chain, internal, of_origin, unavailable};
 use crate::metrics::Source;
+use crate::origin::blob_of;
+use crate::origin::body::{BlobParts, Stream};
 use crate::stored;
 
 /// The wait for a blob's first bytes, during which a failure can still be reported with its cause. Clients wait for a minute.

@@ -6,8 +6,8 @@ use futures_util::future::{self, BoxFuture, Shared};
 use parking_lot::Mutex;
 
 use crate::bounded::Lru;
-use crate::content::names::MAX_TASKS;
 use crate::failure::{OpenFailure, internal};
+use crate::origin::names::MAX_TASKS;
 
 /// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
 #[derive(Default)]

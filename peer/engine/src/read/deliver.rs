@@ -18,9 +18,9 @@ use super::Files;
 use super::reader::Part;
 use super::sent::SentFile;
 use crate::bounded::Lru;
-use crate::content::IsAlive;
 use crate::failure::{OpenFailure, chain};
 use crate::metrics::Source;
+use crate::origin::IsAlive;
 use crate::{clock, stored};
 
 /// Of more faults the oldest are forgotten before their time.

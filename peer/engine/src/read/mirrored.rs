@@ -9,8 +9,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Files;
 use super::sent::SentFile;
-use crate::content::body::{BlobParts, Stream};
 use crate::metrics::Source;
+use crate::origin::body::{BlobParts, Stream};
 use crate::stored;
 
 impl Files {

@@ -39,7 +39,7 @@ use crate::access::Access;
 use crate::config::EngineParts;
 use crate::failure::{OpenFailure, no_room};
 use crate::fetch::downloader::Downloader;
-use crate::open::Opener;
+use crate::index::Opener;
 use crate::priorities::Priorities;
 
 pub struct Files {

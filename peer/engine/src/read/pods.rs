@@ -8,7 +8,7 @@ use d7y_types::{Content, TaskId};
 use parking_lot::Mutex;
 
 use crate::failure::{OpenFailure, unavailable};
-use crate::open::Opener;
+use crate::index::Opener;
 use crate::progress::Open;
 
 /// The files that all volumes may be opening at once. The other half of the peer's openings is left for images.

@@ -26,7 +26,7 @@ use crate::access::user::Requester;
 use crate::failure::{OpenFailure, internal, no_room, unavailable};
 use crate::fetch::downloader::Downloader;
 use crate::fetch::{FetchError, Uncached};
-use crate::open::Opener;
+use crate::index::Opener;
 use crate::priorities::{lane, unattended_lane};
 use crate::progress::{Open, Outcome, Progress};
 use crate::rates::Rates;

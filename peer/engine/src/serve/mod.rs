@@ -33,13 +33,13 @@ use self::origin_request::OriginRequest;
 use crate::access::Access;
 use crate::access::pass::Pass;
 use crate::config::EngineParts;
-use crate::content::cold::ColdReads;
-use crate::content::suppliers::Node;
-use crate::content::{OriginReads, is_local};
 use crate::documents::Documents;
 use crate::failure::{declined, failed, internal, stopping};
 use crate::fetch::downloader::Downloader;
-use crate::open::Opener;
+use crate::index::Opener;
+use crate::origin::cold::ColdReads;
+use crate::origin::suppliers::Node;
+use crate::origin::{OriginReads, is_local};
 use crate::progress::{self, Progress};
 
 #[derive(Clone)]

@@ -66,7 +66,7 @@ pub(crate) fn pool() -> Builder {
         .http1_max_buf_size(READ_BYTES)
         .pool_idle_timeout(IDLE_CONNECTION)
         // Enough for the ranges of one blob, or the layers of the next image, to use warm connections.
-        .pool_max_idle_per_host(d7y_width::Limits::ORIGIN.most);
+        .pool_max_idle_per_host(d7y_concurrency::Limits::ORIGIN.most);
     pool
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_width::{Limits, Width};
+use d7y_concurrency::{Limits, Width};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -1,12 +1,12 @@
-//! The number of connections to the origin and to each parent, which each peer's [`Width`](d7y_width::Width)s decide.
+//! The number of connections to the origin and to each parent, which each peer's [`Width`](d7y_concurrency::Width)s decide.
 //!
 //! Connections are not simulated one by one. Together they raise the limit of one stream, and a new one carries its share at once.
 
 use std::time::Duration;
 
+use d7y_concurrency::{JOINED_PER_SERVER, Limits};
 use d7y_peer_core::{Event, LinkEvent, ParentId};
 use d7y_types::Role;
-use d7y_width::{JOINED_PER_SERVER, Limits};
 
 use super::Swarm;
 use super::line::LINE;

@@ -20,7 +20,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("scheduler", 8),
     ("snapshotter", 2),
     ("snapshotter/fuse", 5),
-    ("snapshotter/mount", 3),
+    ("tools/mount", 3),
     ("tests/rig", 12),
     ("tests/sim", 5),
     ("tests/suites", 4),

@@ -7,7 +7,7 @@ use super::sources::Tree;
 const USES: &[(&str, &[&str])] = &[
     ("proto/api/types", &[]),
     ("peer/memory", &[]),
-    ("peer/width", &[]),
+    ("peer/concurrency", &[]),
     ("tests/skip", &[]),
     ("tests/databases", &["skip"]),
     ("proto/runtime/identity", &["chassis"]),
@@ -17,10 +17,10 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/image", &["types"]),
     ("proto/runtime/kubernetes", &["chassis", "identity"]),
     ("snapshotter/fuse", &["types"]),
-    ("peer/core", &["types", "width"]),
+    ("peer/core", &["types", "concurrency"]),
     ("peer/gossip", &["types"]),
-    ("peer/transfer", &["chassis", "identity", "image", "memory", "types", "width"]),
-    ("peer/origin", &["chassis", "memory", "types", "width"]),
+    ("peer/transfer", &["chassis", "identity", "image", "memory", "types", "concurrency"]),
+    ("peer/origin", &["chassis", "memory", "types", "concurrency"]),
     ("proto/api/peer-client", &["chassis", "proto", "types"]),
     ("peer/store", &["chassis", "image", "peer-core", "types"]),
     (
@@ -77,7 +77,7 @@ const USES: &[(&str, &[&str])] = &[
     ("tools/sources", &["origin", "peer-client", "proto", "types", "volume"]),
     ("tools/command", &["chassis", "peer-client", "peer-config", "sources", "types"]),
     (
-        "snapshotter/mount",
+        "tools/mount",
         &[
             "command",
             "fuse",
@@ -141,7 +141,7 @@ const USES: &[(&str, &[&str])] = &[
     ("tests/rig", &["image", "peer-client", "proto", "transfer", "types"]),
     ("tests/suites", &["rig"]),
     ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin", "store"]),
-    ("tests/sim", &["peer-core", "scheduler-core", "types", "width"]),
+    ("tests/sim", &["peer-core", "scheduler-core", "types", "concurrency"]),
     (
         "tests/fuzz",
         &[

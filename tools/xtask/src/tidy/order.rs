@@ -16,9 +16,9 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     ("peer/core/src/", "peer planner pieces origin|serving|jobs|disk plan|bits policy"),
     ("peer/origin/src/", "bucket|hub|image forward file origin registry|tree web read net error config"),
-    ("peer/src/", "program start front|care|jobs cluster reloadable services config overview"),
+    ("peer/src/", "program start endpoints|maintenance|jobs cluster reloadable services config overview"),
     // The peer's folders share the engine and are independent, except that jobs arrive over the cluster's session.
-    ("peer/src/", "front|care|cluster"),
+    ("peer/src/", "endpoints|maintenance|cluster"),
 ];
 const TABLE: &str = "ORDERS in tools/xtask/src/tidy/order.rs";
 

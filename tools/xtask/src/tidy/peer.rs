@@ -13,13 +13,13 @@ const DIALLING: &str = "peer/engine/src/fetch/links.rs";
 const KNOW_KINDS: [&str; 10] = [
     "peer/engine/src/access/user.rs",
     "peer/engine/src/cache/mod.rs",
-    "peer/engine/src/content/",
-    "peer/engine/src/open/blob_copy.rs",
-    "peer/engine/src/open/local_blob.rs",
-    "peer/engine/src/open/shared_blob.rs",
+    "peer/engine/src/origin/",
+    "peer/engine/src/index/blob_copy.rs",
+    "peer/engine/src/index/local_blob.rs",
+    "peer/engine/src/index/shared_blob.rs",
     "peer/engine/src/read/",
     "peer/engine/src/traces/mod.rs",
-    "peer/src/front/",
+    "peer/src/endpoints/",
     "peer/origin/",
 ];
 
@@ -137,7 +137,7 @@ mod tests {
             (engine, "tokio::time::sleep(pause).await;\n// sleep(pause)", 1),
             (DIALLING, "tokio::time::sleep(pause).await;", 0),
             (engine, "matches!(content, Content::File(_))\nfn f(layer: &LayerRef)", 2),
-            ("peer/src/front/get.rs", "Content::File(file)", 0),
+            ("peer/src/endpoints/get.rs", "Content::File(file)", 0),
             (engine, "fn f(&self, (one, other): (u8, u8))\n    (mut body, to): Pair,", 2),
             (engine, "let (one, other): (u8, u8) = pair;\nfn f(pairs: &[(u8, u8)])", 0),
         ] {

@@ -9,11 +9,11 @@ use d7y_store::{Layer, Scrub, StoreError};
 use super::Downloader;
 use super::bring::Lost;
 use super::requests::NoConsent;
-use crate::content::is_local;
-use crate::content::names::Asker;
 use crate::failure::{OpenFailure, chain, unavailable};
 use crate::fetch::dedup::Urgency;
 use crate::fetch::handle::{Command, Work};
+use crate::origin::is_local;
+use crate::origin::names::Asker;
 use crate::stored::on_disk;
 
 impl Downloader {

@@ -24,12 +24,12 @@ use tokio::sync::SemaphorePermit;
 use crate::access::Access;
 use crate::clock;
 use crate::config::{EngineConfig, EngineParts};
-use crate::content::OriginReads;
 use crate::decoding::Decoding;
 use crate::fetch::FetchLoop;
 use crate::fetch::context::FetchContext;
 use crate::fetch::dedup::Dedup;
 use crate::fetch::handle::{Command, Fetcher, Interest};
+use crate::origin::OriginReads;
 
 pub struct Downloader {
     config: EngineConfig,

@@ -9,8 +9,8 @@ use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
 use d7y_types::Content;
 
 use super::Downloader;
-use crate::content::key::KeyKind;
 use crate::failure::{OpenFailure, internal, unavailable, unreachable};
+use crate::origin::key::KeyKind;
 
 /// The reason why a peer that was asked does not go back to source for a layer.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_width::{JOINED_PER_PARENT, Limits};
+use d7y_concurrency::{JOINED_PER_PARENT, Limits};
 
 use crate::net::{Host, Measured};
 
