@@ -28,7 +28,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/rig/go/containerd/go.mod
+          go-version-file: tests/support/rig/go/containerd/go.mod
           cache: false
       - uses: actions/setup-node@v4
         with:

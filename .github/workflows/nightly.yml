@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [audit, cgroup, chaos, cloud, demo, dist, fuzz, histories, hubs, inside, judges, kubernetes, matrix, origins, tests, upgrade, workloads]
+        suite: [audit, cgroup, chaos, cloud, demo, dist, fuzz, histories, hubs, inside, conformance, kubernetes, matrix, origins, tests, upgrade, workloads]
     uses: ./.github/workflows/debian.yml
     with:
       command: cargo xtask nightly ${{ matrix.suite }}

@@ -6,8 +6,8 @@ if [ -z "${LAB:-}" ]; then
     set -euo pipefail
     (
         ARCHITECTURE=amd64
-        # shellcheck source=../guest/machine.sh
-        source "$(dirname "$0")/../guest/machine.sh"
+        # shellcheck source=../long/guest/machine.sh
+        source "$(dirname "$0")/../long/guest/machine.sh"
         prepare_machine
     )
 fi

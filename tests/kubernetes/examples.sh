@@ -24,7 +24,7 @@ step "Start a hub, a web server and an object store"
 mkdir -p www/signed weed client
 for file in www/signed/weights www/package.tar object; do head -c "$DATA_BYTES" /dev/urandom >$file; done
 sed "/ssl/d; s/@HTTP@/$WEB/; s/@COMMIT@/0123abc/; s/@DIGEST@/$(sha256 www/signed/weights)/; s/@BYTES@/$DATA_BYTES/" \
-    "$HERE/../swarm/doors/nginx.conf" >nginx.conf
+    "$HERE/../integration/swarm/endpoints/nginx.conf" >nginx.conf
 nginx -e stderr -c nginx.conf -p "$LAB" &>log/nginx &
 echo "{\"identities\": [{\"name\": \"store\", \"actions\": [\"Admin\"], \"credentials\": [{\"accessKey\": \"store\", \"secretKey\": \"${STORE_KEY#*:}\"}]}]}" >weed.json
 # SeaweedFS puts sockets into /tmp, below which its own program may be.

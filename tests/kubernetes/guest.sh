@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A node of cluster.sh that is the emulated machine of tests/guest/machine.sh, with its own kernel, cgroup v2, Debian 13's containerd and
+# A node of cluster.sh that is the emulated machine of tests/long/guest/machine.sh, with its own kernel, cgroup v2, Debian 13's containerd and
 # the kubelet's systemd cgroup driver. It has a data disk with few inodes at /mnt/data. The control plane is not emulated.
 #
 # The machine must have been prepared, because the cluster has no route out. It has only IPv4, boots once, and passes no input to commands.
@@ -59,8 +59,8 @@ END
 # One processor without AVX is the fastest to emulate on one thread.
 boot_guest() {
     ARCHITECTURE=amd64
-    # shellcheck source=../guest/machine.sh
-    source "$HERE/../guest/machine.sh"
+    # shellcheck source=../long/guest/machine.sh
+    source "$HERE/../long/guest/machine.sh"
     [ -e "$PLACE/recipe" ] || fail "$PLACE has no machine; call prepare_machine before the cluster starts"
     # Random addresses, the clearing of new pages and udev only cost time.
     machine "$LAB/$1/disk" norandmaps nokaslr init_on_alloc=0 randomize_kstack_offset=off audit=0 nowatchdog \

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Steps for pods with a model volume, from the hub of tests/models/hub.py.
+# Steps for pods with a model volume, from the hub of tests/e2e/models/hub.py.
 HUB_HOST=192.0.2.1
-# shellcheck source=../models/hub.sh
-source "$HERE/../models/hub.sh"
+# shellcheck source=../e2e/models/hub.sh
+source "$HERE/../e2e/models/hub.sh"
 
 # model_pod NAME VOLUME COMMAND [FIELDS OF THE SPEC]: creates a restricted pod with the volume at /model.
 model_pod() {

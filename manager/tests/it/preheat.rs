@@ -1,4 +1,4 @@
-//! What a job says when it cannot even begin. With peers: tests/swarm.
+//! What a job says when it cannot even begin. With peers: tests/integration/swarm.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

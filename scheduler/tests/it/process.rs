@@ -1,4 +1,4 @@
-//! Faults of the configuration. `tests/obstacles/signals.rs` tests how every daemon ends.
+//! Faults of the configuration. `tests/integration/daemons/signals.rs` tests how every daemon ends.
 
 use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;

@@ -1,4 +1,4 @@
-//! Runs the commands of the README and the tutorials on systemd hosts (`tests/manual/run.sh`).
+//! Runs the commands of the README and the tutorials on systemd hosts (`tests/e2e/manual/run.sh`).
 
 use std::process::{Command, Stdio};
 
@@ -15,7 +15,7 @@ fn run(page: &str) {
         return d7y_skip::test(missing.display());
     }
     let status = Command::new("bash")
-        .args([format!("{TESTS}/manual/run.sh").as_str(), page])
+        .args([format!("{TESTS}/e2e/manual/run.sh").as_str(), page])
         .env("BIN", &places.binaries)
         .env("TOOLS", &places.tools)
         .stdin(Stdio::null())
@@ -45,5 +45,9 @@ fn every_tutorial_has_a_test() {
     let mut pages: Vec<_> =
         entries.map(|entry| entry.expect("the directory is readable").file_name()).collect();
     pages.sort();
-    assert_eq!(pages, ["first-cluster.md", "first-model.md"], "add the page here and to tests/manual/run.sh");
+    assert_eq!(
+        pages,
+        ["first-cluster.md", "first-model.md"],
+        "add the page here and to tests/e2e/manual/run.sh"
+    );
 }

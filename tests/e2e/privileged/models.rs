@@ -1,4 +1,4 @@
-//! Mounted models, artifacts and the S3 gateway: the scripts of `tests/models`.
+//! Mounted models, artifacts and the S3 gateway: the scripts of `tests/e2e/models`.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ fn check(script: &str, tools: &[&str]) {
     run_script(&format!("models/{script}"), tools);
 }
 
-/// One that begins with `tests/models/lab.sh`; skipped without these programs of `target/tools`.
+/// One that begins with `tests/e2e/models/lab.sh`; skipped without these programs of `target/tools`.
 pub fn run_script(script: &str, tools: &[&str]) {
     run_with(script, &[], tools);
 }
@@ -19,7 +19,7 @@ fn run_with(script: &str, arguments: &[&str], tools: &[&str]) {
         return d7y_skip::test(missing);
     }
     let mut bash = Command::new("setpriv");
-    bash.args(["--pdeathsig", "ALRM", "bash"]).arg(format!("{}/{script}.sh", env!("CARGO_MANIFEST_DIR")));
+    bash.args(["--pdeathsig", "ALRM", "bash"]).arg(format!("{}/e2e/{script}.sh", env!("CARGO_MANIFEST_DIR")));
     let ended = bash
         .args(arguments)
         .env("BIN", &places.binaries)

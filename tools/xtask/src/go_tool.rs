@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::run;
 
 /// The Go modules that tools are built from, each with a `go.sum` that pins its dependencies.
-pub const GO_MODULES: &str = "tests/rig/go";
+pub const GO_MODULES: &str = "tests/support/rig/go";
 
 /// Programs that Debian does not have, built with Go from a module whose go.sum pins all that they need.
 pub struct GoTool {

@@ -1,4 +1,4 @@
-//! `cargo xtask hubs`: runs `tests/models/generated-hubs.sh`, which reads models from generated hubs with hf and with d7y.
+//! `cargo xtask hubs`: runs `tests/e2e/models/generated-hubs.sh`, which reads models from generated hubs with hf and with d7y.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -15,7 +15,7 @@ const USAGE: &str = "usage: cargo xtask hubs [--minutes N] [--seed S] [--program
 /// A wrong argument, not root, or a failed installation or build.
 pub fn run(args: &[String]) -> Result<ExitCode> {
     let mut script = Command::new("bash");
-    script.arg(run::workspace().join("tests/models/generated-hubs.sh")).args(args);
+    script.arg(run::workspace().join("tests/e2e/models/generated-hubs.sh")).args(args);
     let mut given = None;
     for option in args.chunks(2) {
         match option {

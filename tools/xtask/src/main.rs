@@ -5,13 +5,13 @@
 mod cache;
 mod cgroup_test;
 mod compile;
+mod conformance;
 mod console;
 mod deny;
 mod dist;
 mod fuzz;
 mod go_tool;
 mod hubs;
-mod judges;
 mod lint;
 mod nightly;
 mod on_erofs;
@@ -93,7 +93,7 @@ cargo xtask COMMAND
   cgroup-test 6.1|6.12       run the chart and its memory limits on an emulated node with this Linux, cgroup v2 and the kubelet's systemd driver (root, micromamba)
       --programs DIR         test the programs in DIR instead of building them
   on-erofs COMMAND...        run a suite or benchmark with the EROFS driver, and with model mounts without FUSE passthrough; Kubernetes nodes, guests and rows that name a driver keep theirs (root)
-  judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
+  conformance [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
   nightly [PART|SUITE...]    run the long suites in parts of at most 30 minutes, the oldest first, and record each result with its commit (root)
       --list                 only show the parts, and the commit on which each has passed
       --minutes N            start only parts that are expected to end within N minutes
@@ -140,7 +140,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(&test::Plan::parse(rest)?),
         "hubs" => hubs::run(rest),
-        "judges" => judges::run(rest),
+        "conformance" => conformance::run(rest),
         "upgrade-test" => upgrade::run(rest),
         "cgroup-test" => cgroup_test::run(rest).map(|()| ExitCode::SUCCESS),
         "on-erofs" => on_erofs::run(rest),

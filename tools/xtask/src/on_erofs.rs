@@ -17,7 +17,7 @@ use crate::run;
 pub fn run(args: &[String]) -> Result<ExitCode> {
     ensure!(!args.is_empty(), "usage: cargo xtask on-erofs COMMAND...");
     let mut python = Command::new("python3");
-    python.arg(run::workspace().join("tests/models/without-passthrough.py"));
+    python.arg(run::workspace().join("tests/e2e/models/without-passthrough.py"));
     python.arg(std::env::current_exe()?).args(args).env("D7Y_SNAPSHOTTER__DRIVER", "erofs");
     Err(python.exec()).context("failed to start python3")
 }

@@ -77,7 +77,7 @@ pub fn for_tests(as_root: bool) -> Result<()> {
         }
     }
     databases();
-    judges();
+    conformance();
     conda_package("actionlint", ACTIONLINT);
     if let Err(error) = kubernetes() {
         eprintln!("The tests that need Kubernetes or helm will be skipped: {error:#}");
@@ -257,7 +257,7 @@ pub fn python() -> Result<()> {
 
 /// Installs clients from PyPI, and S3 servers, crane, oras and skopeo from conda-forge where micromamba is present. Tests that lack one are counted as
 /// skipped.
-pub fn judges() {
+pub fn conformance() {
     let _ = python();
     // Not installed: the machine may have a Docker of its own.
     let _ = packages::unpack("docker.io", &run::tools_dir().join("docker"));

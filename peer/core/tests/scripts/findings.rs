@@ -1,4 +1,4 @@
-//! Faults that were seen in real clusters, one script each. `tests/obstacles/sick` has the test with real peers beside each.
+//! Faults that were seen in real clusters, one script each. `tests/integration/daemons/unhealthy` has the test with real peers beside each.
 
 use crate::handovers::FAILING_SEED;
 use crate::play;

@@ -138,7 +138,7 @@ fn mount_failures_say_what_failed() {
 fn the_probe_finds_file_backed_erofs_and_leaves_nothing() {
     let scratch = Scratch::new();
     for _ in 0..2 {
-        // `tests/guest` expects each outcome on a known kernel.
+        // `tests/long/guest` expects each outcome on a known kernel.
         let found = mounts::probe_file_backed_erofs(scratch.path()).unwrap();
         assert!(
             matches!(found, mounts::FileBackedErofs::Mounts | mounts::FileBackedErofs::ZeroFills),

@@ -1,6 +1,6 @@
 //! `cargo xtask dist-test`: builds the release for one architecture, and runs it under emulation.
 //!
-//! The programs start on the oldest glibc, and then run a node in a guest (`tests/guest`). The format and store tests run too
+//! The programs start on the oldest glibc, and then run a node in a guest (`tests/long/guest`). The format and store tests run too
 //! if the architecture is not this machine's, because `cargo xtask test` does not cover it then.
 //! For this machine's architecture, a second guest has Debian 12's Linux 6.1 and kills the snapshotter. A third has a kernel whose
 //! EROFS can return zeros, and changes the driver under a running container.
@@ -15,9 +15,9 @@ use super::{files, tarball};
 use crate::{console, packages, run, sbom};
 
 const USAGE: &str = "usage: cargo xtask dist-test amd64|arm64 [--programs DIR]";
-/// What `tests/guest/run.sh` needs besides the rig's packages and QEMU.
+/// What `tests/long/guest/run.sh` needs besides the rig's packages and QEMU.
 pub const GUEST: &[&str] = &["e2fsprogs", "kmod", "python3", "xz-utils"];
-/// Debian's last Linux 6.12 whose EROFS fills a short read with zeros. `tests/guest/node.sh` recognizes it by this version.
+/// Debian's last Linux 6.12 whose EROFS fills a short read with zeros. `tests/long/guest/node.sh` recognizes it by this version.
 const UNSAFE_EROFS: &str = "6.12.74+deb12-cloud";
 
 /// # Errors
@@ -36,7 +36,7 @@ pub fn run(args: &[String]) -> Result<()> {
     if architecture != Architecture::of_host()? {
         run::step("run the format and store tests", || run::to_end(&mut tests(architecture)?))?;
     }
-    let mut guest = Command::new(run::workspace().join("tests/guest/run.sh"));
+    let mut guest = Command::new(run::workspace().join("tests/long/guest/run.sh"));
     guest.arg(name).arg(programs).env("D7Y_TARGET_DIR", run::target_dir());
     run::step("run a node in a guest", || run::to_end(&mut guest))?;
     if architecture == Architecture::of_host()? {

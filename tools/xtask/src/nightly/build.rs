@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::{cgroup_test, deny, dist, fuzz, hubs, judges, rig, test, upgrade};
+use crate::{cgroup_test, conformance, deny, dist, fuzz, hubs, rig, test, upgrade};
 
 /// What a part needs. The part's command would do the same itself, but then within the part's time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ impl Build {
         match self {
             Self::Audit => deny::install(),
             Self::Tests => test::prepare_full(),
-            Self::Conformance(group) => judges::prepare_group(group),
+            Self::Conformance(group) => conformance::prepare_group(group),
             Self::Upgrade => upgrade::prepare(),
             Self::Cgroup => cgroup_test::prepare(),
             Self::Hubs => hubs::prepare(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::build::Build;
-use crate::{cgroup_test, fuzz, judges};
+use crate::{cgroup_test, conformance, fuzz};
 
 /// The longest that a part may take on two cores.
 pub const LONGEST: Duration = Duration::from_mins(30);
@@ -101,9 +101,9 @@ fn all() -> Vec<Part> {
         let command = format!("test --full --strict --shard {shard}/{SCENARIO_SHARDS} d7y-tests");
         Part::new(&format!("kubernetes-{shard}"), Build::Tests, 25, &command).with(SCENARIOS)
     }));
-    parts.extend(judges::GROUPS.iter().map(|group| {
-        let command = format!("judges {}", group.tests().join(" "));
-        Part::new(&format!("judges-{}", group.name()), Build::Conformance(group.name()), 10, &command)
+    parts.extend(conformance::GROUPS.iter().map(|group| {
+        let command = format!("conformance {}", group.tests().join(" "));
+        Part::new(&format!("conformance-{}", group.name()), Build::Conformance(group.name()), 10, &command)
     }));
     parts.extend(FORMATS.map(|format| {
         Part::new(&format!("matrix-{format}"), Build::Rig("matrix"), 20, "matrix --formats").with(format)
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn formats_are_those_of_the_matrix() {
-        let source = read("tests/suites/src/matrix/formats.rs");
+        let source = read("tests/long/suites/src/matrix/formats.rs");
         let variants = source.split_once("pub enum ImageFormat {").unwrap().1.split_once('}').unwrap().0;
         let variants = variants.lines().map(str::trim).filter(|line| !line.starts_with("//"));
         let variants = variants.filter_map(|line| Some(line.strip_suffix(',')?.to_lowercase()));

@@ -27,7 +27,7 @@ use crate::{console, deny, packages, run, setup, tidy};
 
 /// The suites that start daemons. They spend most of their time waiting, so they are built first and run while the
 /// other tests compile.
-const SLOW_SUITES: [&str; 7] = ["e2e", "obstacles", "swarm", "lazy", "it", "cli", CLUSTER_SUITE];
+const SLOW_SUITES: [&str; 7] = ["e2e", "daemons", "swarm", "lazy", "it", "cli", CLUSTER_SUITE];
 /// Everything that a full run compiles.
 const ALL_TARGETS: [&str; 5] = ["--workspace", "--lib", "--bins", "--tests", "--examples"];
 /// The package whose tests start the programs of other packages.
@@ -123,7 +123,7 @@ fn one_package(plan: &Plan, package: &str, tally: &mut Tally) -> Result<()> {
         if package == END_TO_END {
             build_programs()?;
         }
-        // See tests/features/main.rs.
+        // See tests/support/features/main.rs.
         compile::run(build(["--tests", "-p", package, "-p", "d7y-features"]), |_| ())
     })?;
     let pool = Pool::start(plan);
@@ -212,6 +212,6 @@ mod tests {
         let (all, unified): (BTreeSet<String>, _) =
             (resolved(&["--workspace"]), resolved(&["-p", "d7y-features"]));
         let missing: Vec<_> = all.difference(&unified).collect();
-        assert!(missing.is_empty(), "add to tests/features/Cargo.toml what enables {missing:?}");
+        assert!(missing.is_empty(), "add to tests/support/features/Cargo.toml what enables {missing:?}");
     }
 }

@@ -29,7 +29,7 @@ const PRIVILEGED: &str = "privileged";
 /// By default this allows one Kubernetes cluster per core. More starve their nodes, whose containerd and kubelet have timeouts of seconds.
 const JOBS_PER_CLUSTER: usize = 2;
 /// At full size this test needs minutes of CPU time, and it reaches its scripts' timeout if other tests share two cores with it.
-const RUNS_ALONE: &str = "doors::hub_limits::many_nodes_with_one_token_stay_within_the_resolve_limit";
+const RUNS_ALONE: &str = "endpoints::hub_limits::many_nodes_with_one_token_stay_within_the_resolve_limit";
 
 /// Workers that run tests in the order in which they were added.
 pub struct Pool {

@@ -16,7 +16,7 @@ impl Place {
     /// Runs a script in a mount namespace, with the function `get` and the variable `origin`. `share` has a quota of [`QUOTA_BYTES`].
     pub(super) fn on_share(&self, script: &str) -> Ended {
         fs::create_dir_all(self.path("share")).unwrap();
-        let share = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/models/share.py");
+        let share = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/models/share.py");
         let script = format!(r#"get() {{ "$0" get --peer peer.yaml --timeout 120s "$@"; }}; {script}"#);
         let mut shell = Command::new("unshare");
         shell.args(["-rm", "python3", share, "share", &QUOTA_BYTES.to_string()]);

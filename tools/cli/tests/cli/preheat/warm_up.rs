@@ -1,4 +1,4 @@
-//! `d7y warm-up`. The real Kubernetes API judges it in tests/manager/judges.
+//! `d7y warm-up`. The real Kubernetes API judges it in tests/long/conformance/kubernetes.
 
 use std::sync::Arc;
 
