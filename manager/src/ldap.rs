@@ -19,7 +19,7 @@ use crate::groups::{GroupMapping, Person, is_this_host, remapped};
 /// The provider of the directory's users.
 pub(crate) const LDAP: &str = "ldap";
 /// For connection, search and both binds.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const NAME: &str = "{name}";
 /// OpenLDAP's and Active Directory's. A DN is given to another person when the first has left; these are not.
 const IDS: [&str; 2] = ["entryUUID", "objectGUID"];
@@ -108,7 +108,7 @@ impl LdapConfig {
             // The connection ends with its last handle.
             tokio::join!(asking, connection.drive()).0
         };
-        tokio::time::timeout(PATIENCE, asked).await.context("the LDAP server did not respond in time")?
+        tokio::time::timeout(TIMEOUT, asked).await.context("the LDAP server did not respond in time")?
     }
 
     async fn ask(&self, ldap: &mut Ldap, name: &str, password: &Secret) -> anyhow::Result<Option<Person>> {

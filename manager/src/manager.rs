@@ -108,12 +108,12 @@ impl Manager {
     }
 
     /// How long a member may be silent.
-    pub fn patience(&self) -> Duration {
+    pub fn heartbeat_timeout(&self) -> Duration {
         self.config.keep_alive.interval.get() * MISSED_INTERVALS
     }
 
     /// The time since which a member has to have been heard. It stands while nothing can be noted.
     pub fn horizon(&self) -> Timestamp {
-        self.pulse.stopped_at().unwrap_or_else(|| self.clock.steady()).minus(self.patience())
+        self.pulse.stopped_at().unwrap_or_else(|| self.clock.steady()).minus(self.heartbeat_timeout())
     }
 }

@@ -186,20 +186,20 @@ impl Members {
         inbound: &mut Streaming<wire::MemberMessage>,
         answers: &Answers,
     ) -> String {
-        let patience = self.manager.patience();
+        let heartbeat_timeout = self.manager.heartbeat_timeout();
         let closing = self.tasks.shutdown().closing();
         let mut crowd = PeerRows::default();
         loop {
             let message = tokio::select! {
                 biased;
                 () = closing.cancelled() => return "the manager is shutting down".to_owned(),
-                message = tokio::time::timeout(patience, inbound.message()) => message,
+                message = tokio::time::timeout(heartbeat_timeout, inbound.message()) => message,
             };
             let message = match message {
                 Ok(Ok(Some(message))) => message.message,
                 Ok(Ok(None)) => return "it closed its stream".to_owned(),
                 Ok(Err(status)) => return format!("its stream broke: {}", status.message()),
-                Err(_) => return format!("it sent no heartbeat for {patience:?}"),
+                Err(_) => return format!("it sent no heartbeat for {heartbeat_timeout:?}"),
             };
             if let (Some(Message::Peers(seen)), Kind::Scheduler) = (message, member.kind) {
                 crowd.unwritten = Some(peers(seen));
@@ -225,7 +225,7 @@ impl Members {
         let Manager { db, clock, .. } = &*self.manager;
         let heard = clock.steady();
         // While a scheduler counts as dead, the rows of its peers that another scheduler also has are deleted.
-        if crowd.noted.is_some_and(|noted| noted.elapsed() >= self.manager.patience()) {
+        if crowd.noted.is_some_and(|noted| noted.elapsed() >= self.manager.heartbeat_timeout()) {
             let written = crowd.written.take();
             crowd.unwritten = crowd.unwritten.take().or(written);
         }

@@ -30,7 +30,7 @@ use crate::groups::{Person, is_this_host};
 use crate::identity;
 
 /// For one request: the four of a sign-in are over before the console gives up.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// A set of keys, or a token with a thousand groups, has some 50 KiB.
 const MAX_ANSWER_BYTES: usize = 512 << 10;
 
@@ -171,7 +171,7 @@ impl<'c> AsyncHttpClient<'c> for Relying {
     type Future = BoxFuture<'c, io::Result<HttpResponse>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
-        Box::pin(async move { tokio::time::timeout(PATIENCE, self.exchange(request)).await? })
+        Box::pin(async move { tokio::time::timeout(TIMEOUT, self.exchange(request)).await? })
     }
 }
 

@@ -18,7 +18,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// Far above what any of these tests needs.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A place for one peer's files.
 struct Place(tempfile::TempDir);
@@ -191,7 +191,7 @@ fn store_limit(place: &Place) -> u64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = d7y_peer_client::LocalClient::new(place.path("run/peer.sock"));
-        client.status(PATIENCE).await.unwrap().store_limit_bytes
+        client.status(TIMEOUT).await.unwrap().store_limit_bytes
     })
 }
 
@@ -214,7 +214,7 @@ fn a_reload_takes_over_what_it_can_and_names_the_rest() {
     let said = running.wait_for("next start");
     assert!(said.contains("peerId") && !said.contains("store.limit"), "{said}");
     // The reload's receiver is told before the log is written, and acts on its own thread.
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while store_limit(&place) != 5 << 30 {
         assert!(std::time::Instant::now() < deadline, "the limit is still {}", store_limit(&place));
         std::thread::yield_now();
@@ -246,7 +246,7 @@ fn systemd_is_told() {
     let place = Place::new();
     let path = place.path("notify");
     let supervisor = UnixDatagram::bind(&path).unwrap();
-    supervisor.set_read_timeout(Some(PATIENCE)).unwrap();
+    supervisor.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut command = place.peer(&[]);
     command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "100000");
     let mut running = Running::start(command);
@@ -278,14 +278,14 @@ fn systemd_keeps_what_is_parked_while_no_snapshotter_runs() {
     let place = Place::new();
     let path = place.path("notify");
     let supervisor = UnixDatagram::bind(&path).unwrap();
-    supervisor.set_read_timeout(Some(PATIENCE)).unwrap();
+    supervisor.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut command = place.peer(&[]);
     command.env("NOTIFY_SOCKET", &path);
     let first = Running::start(command);
     let precious = fs::File::open(place.path("peer.yaml")).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = || d7y_peer_client::LocalClient::new(place.path("run/peer.sock"));
-    let park = async |name| client().put_descriptor(name, precious.as_fd(), PATIENCE).await;
+    let park = async |name| client().put_descriptor(name, precious.as_fd(), TIMEOUT).await;
     runtime.block_on(async {
         park("fuse").await.unwrap();
         // Anything else would be another line of the message.
@@ -306,7 +306,7 @@ fn systemd_keeps_what_is_parked_while_no_snapshotter_runs() {
     shell.env("LISTEN_FDS", "1").env("LISTEN_FDNAMES", "fuse").env_remove("NOTIFY_SOCKET");
     shell.stdin(precious.try_clone().unwrap()).stderr(Stdio::piped());
     let _second = Running::start(shell);
-    let taken = runtime.block_on(async { client().take_descriptor("fuse", PATIENCE).await.unwrap() });
+    let taken = runtime.block_on(async { client().take_descriptor("fuse", TIMEOUT).await.unwrap() });
     let taken = fs::File::from(taken.expect("nothing is parked"));
     assert_eq!(taken.metadata().unwrap().ino(), precious.metadata().unwrap().ino());
 }

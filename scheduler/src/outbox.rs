@@ -256,15 +256,15 @@ mod tests {
     #[tokio::test]
     async fn a_stall_is_counted_from_the_last_message_taken() {
         let outbox = Outbox::default();
-        let patience = Duration::from_secs(7);
-        assert_eq!(outbox.stalled_for(Instant::now() + patience), Duration::ZERO);
+        let timeout = Duration::from_secs(7);
+        assert_eq!(outbox.stalled_for(Instant::now() + timeout), Duration::ZERO);
         outbox.push(assignment(1, IndexState::Absent));
         outbox.push(assignment(2, IndexState::Absent));
         let queued = Instant::now();
-        assert!(outbox.stalled_for(queued + patience) >= patience);
+        assert!(outbox.stalled_for(queued + timeout) >= timeout);
         outbox.next().await;
-        assert!(outbox.stalled_for(queued + patience) <= patience, "counted from the message taken");
+        assert!(outbox.stalled_for(queued + timeout) <= timeout, "counted from the message taken");
         outbox.next().await;
-        assert_eq!(outbox.stalled_for(queued + patience), Duration::ZERO, "nothing waits");
+        assert_eq!(outbox.stalled_for(queued + timeout), Duration::ZERO, "nothing waits");
     }
 }

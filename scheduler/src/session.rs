@@ -178,7 +178,7 @@ impl Sessions {
         mut inbound: Streaming<PeerMessage>,
         outbox: &Outbox,
     ) -> SessionEnd {
-        let patience = self.heartbeat * MISSED_HEARTBEATS;
+        let heartbeat_timeout = self.heartbeat * MISSED_HEARTBEATS;
         let closing = self.tasks.shutdown().closing();
         let (mut relayed, mut relayed_since) = (0, Instant::now());
         loop {
@@ -186,13 +186,13 @@ impl Sessions {
                 biased;
                 () = closing.cancelled() => return SessionEnd::Draining,
                 end = outbox.closed() => return end,
-                message = tokio::time::timeout(patience, inbound.message()) => message,
+                message = tokio::time::timeout(heartbeat_timeout, inbound.message()) => message,
             };
             let mut message = match message {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return SessionEnd::Closed,
                 Ok(Err(status)) => return SessionEnd::Broken(status.message().to_owned()),
-                Err(_) => return SessionEnd::Silent(patience),
+                Err(_) => return SessionEnd::Silent(heartbeat_timeout),
             };
             self.hub.metrics.messages.inc();
             let counts_traffic = matches!(message.message, Some(Message::Heartbeat(_)));
@@ -205,7 +205,7 @@ impl Sessions {
                 Some(Message::Answer(answer)) => self.hub.answer(member, answer),
                 Some(Message::BudgetDemand(said)) => self.hub.budget_demand(member, &said),
                 Some(Message::RelayedComplaint(said)) => {
-                    if relayed_since.elapsed() > patience {
+                    if relayed_since.elapsed() > heartbeat_timeout {
                         (relayed, relayed_since) = (0, Instant::now());
                     }
                     if relayed < MAX_RELAYED {
@@ -223,7 +223,7 @@ impl Sessions {
                     Err(error) => return error.into(),
                 },
             }
-            if outbox.stalled_for(Instant::now()) > patience {
+            if outbox.stalled_for(Instant::now()) > heartbeat_timeout {
                 return SessionEnd::NotReading;
             }
         }

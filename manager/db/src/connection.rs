@@ -2,7 +2,7 @@
 //!
 //! Reads go to several connections. All that writes goes to one, in a transaction that holds the database's one lock, also
 //! when it is a single statement: so there is one writer at a time among all replicas, and nothing deadlocks. No write
-//! is waited for beyond [`PATIENCE`]; one that was given up is rolled back, unless it was the commit.
+//! is waited for beyond [`TIMEOUT`]; one that was given up is rolled back, unless it was the commit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,9 +20,9 @@ use crate::entity::shared;
 use crate::outage::{Complaint, Outage, complaint};
 
 /// For a connection, the lock, or a statement's answer.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for reading a file. That has no server to lose, and no writer to wait for: a read is late when this process is busy.
-pub(crate) const FILE_READ_PATIENCE: Duration = Duration::from_secs(25);
+pub(crate) const FILE_READ_TIMEOUT: Duration = Duration::from_secs(25);
 /// A database that had no room counts as full for this long: rows that are only changed may still fit.
 const FULL_FOR: Duration = Duration::from_secs(10);
 
@@ -73,8 +73,8 @@ impl Connection {
 
     /// The writer last: it is the one that empties SQLite's journal.
     pub async fn close(self) -> Result<(), DbErr> {
-        within(PATIENCE, self.readers.close()).await?;
-        within(PATIENCE, self.writer.close()).await
+        within(TIMEOUT, self.readers.close()).await?;
+        within(TIMEOUT, self.writer.close()).await
     }
 }
 
@@ -88,7 +88,7 @@ impl Transaction {
 
 impl WriteRecord {
     async fn attempt<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
-        within(PATIENCE, work).await.inspect_err(|error| {
+        within(TIMEOUT, work).await.inspect_err(|error| {
             if complaint(error) == Complaint::Outage(Outage::Full) {
                 *self.found_full.lock() = Some(Instant::now());
             }
@@ -118,9 +118,9 @@ impl ConnectionTrait for Connection {
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
         if statement.sql.starts_with("SELECT ") {
-            let patience =
-                if statement.db_backend == DbBackend::Sqlite { FILE_READ_PATIENCE } else { PATIENCE };
-            return within(patience, self.readers.query_all_raw(without_nul(statement))).await;
+            let time_limit =
+                if statement.db_backend == DbBackend::Sqlite { FILE_READ_TIMEOUT } else { TIMEOUT };
+            return within(time_limit, self.readers.query_all_raw(without_nul(statement))).await;
         }
         let transaction = self.begin().await?;
         let rows = transaction.query_all_raw(statement).await?;
@@ -151,9 +151,9 @@ impl ConnectionTrait for Transaction {
     }
 }
 
-async fn within<T>(patience: Duration, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+async fn within<T>(time_limit: Duration, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
     let late = DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
-    tokio::time::timeout(patience, work).await.unwrap_or(Err(late))
+    tokio::time::timeout(time_limit, work).await.unwrap_or(Err(late))
 }
 
 /// PostgreSQL has no NUL in a text; it is U+FFFD in all databases, when it is kept and when it is looked for.

@@ -13,7 +13,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{ConnectOptions, Connection, Executor, MySql, Postgres, Sqlite};
 use url::Url;
 
-use crate::connection::{FILE_READ_PATIENCE, PATIENCE};
+use crate::connection::{FILE_READ_TIMEOUT, TIMEOUT};
 
 /// A connection to a server is made anew after this long: its name may lead to another primary by then.
 const CONNECTION_LIFE: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ impl Location {
                     .synchronous(SqliteSynchronous::Full)
                     .disable_statement_logging();
                 pool::<Sqlite>(duty)
-                    .acquire_timeout(FILE_READ_PATIENCE)
+                    .acquire_timeout(FILE_READ_TIMEOUT)
                     .test_before_acquire(false)
                     .connect_with(file)
                     .await?
@@ -147,10 +147,10 @@ fn options<O: ConnectOptions>(url: &Url, known: &'static [&str]) -> Result<Box<O
 /// would be savepoints, and their commits none.
 fn pool<D: sqlx::Database>(duty: Duty) -> PoolOptions<D> {
     let connections = if duty == Duty::Reading { 4 } else { 1 };
-    let pool = PoolOptions::<D>::new().max_connections(connections).acquire_timeout(PATIENCE);
+    let pool = PoolOptions::<D>::new().max_connections(connections).acquire_timeout(TIMEOUT);
     pool.max_lifetime(None).after_release(|connection, _| {
         Box::pin(async move {
-            tokio::time::timeout(PATIENCE, connection.ping())
+            tokio::time::timeout(TIMEOUT, connection.ping())
                 .await
                 .map_err(|_| sqlx::Error::PoolTimedOut)??;
             Ok(!connection.is_in_transaction())

@@ -38,9 +38,11 @@ impl Database {
         let transaction = self.begin().await?;
         let before = Timestamp(row(&transaction).await?.clock);
         let now = now.max(before);
-        if let Some(patience) = outage.filter(|patience| before.plus(*patience / 3) < now) {
+        if let Some(heartbeat_timeout) =
+            outage.filter(|heartbeat_timeout| before.plus(*heartbeat_timeout / 3) < now)
+        {
             let heard = member::Column::LastKeepAliveAt;
-            let alive = member::Entity::update_many().filter(heard.gte(before.minus(patience).0));
+            let alive = member::Entity::update_many().filter(heard.gte(before.minus(heartbeat_timeout).0));
             alive.col_expr(heard, Expr::value(now.0)).exec(&transaction).await?;
         }
         set(&transaction, shared::Column::Clock, now.0).await?;

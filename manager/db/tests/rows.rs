@@ -162,7 +162,7 @@ async fn ended_jobs_grow_no_older_than_time_goes() {
 
 #[tokio::test]
 async fn another_process_finds_the_members_that_were_not_silent() {
-    let patience = Duration::from_secs(15);
+    let heartbeat_timeout = Duration::from_secs(15);
     let then = Timestamp(1_800_000_000_000);
     for (wall, name) in [
         (then.plus(Duration::from_secs(10 * 365 * 86_400)), "ahead"),
@@ -178,7 +178,7 @@ async fn another_process_finds_the_members_that_were_not_silent() {
             }
         }
         let now = db.join_clock(wall).await.unwrap();
-        let alive = db.alive(Kind::Seed, now.minus(patience)).await.unwrap();
+        let alive = db.alive(Kind::Seed, now.minus(heartbeat_timeout)).await.unwrap();
         let names: Vec<_> = alive.into_iter().map(|row| row.name).collect();
         assert_eq!(names, ["a", "b"], "{name}");
         let later = now.plus(Duration::from_secs(1));

@@ -13,7 +13,7 @@ use crate::manager::Manager;
 /// Also the age at which a roster is read again, for what other replicas have changed.
 const EVERY: Duration = Duration::from_secs(1);
 /// The longest that a peer waits for a newer roster.
-const PEERS_PATIENCE: Duration = Duration::from_secs(2);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The part of the manager's health.
 const DATABASE: &str = "database";
 
@@ -25,7 +25,7 @@ impl Manager {
         let (mut last, mut told) = (self.clock.steady(), None);
         loop {
             ticks.tick().await;
-            let outage = self.pulse.stopped_at().map(|_| self.patience());
+            let outage = self.pulse.stopped_at().map(|_| self.heartbeat_timeout());
             let problem = match self.db.wind_clock(self.clock.steady(), outage).await {
                 Ok(now) => {
                     self.clock.catch_up(now);
@@ -57,7 +57,7 @@ impl Manager {
     pub async fn roster(&self) -> Result<Roster, DbError> {
         let Some(known) = self.pulse.roster.lock().clone() else { return self.current_roster().await };
         if self.pulse.stopped_at().is_none()
-            && let Ok(Ok(current)) = tokio::time::timeout(PEERS_PATIENCE, self.current_roster()).await
+            && let Ok(Ok(current)) = tokio::time::timeout(PEERS_TIMEOUT, self.current_roster()).await
         {
             return Ok(current);
         }

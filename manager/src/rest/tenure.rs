@@ -13,7 +13,7 @@ use crate::manager::App;
 /// For one request.
 const ASKED: usize = 5;
 /// One that hangs does not hold up the list of holders for longer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The one that goes first, first.
 const KEPT: [&str; 5] = ["cached", "preheated", "image", "pinned", "mounted"];
 
@@ -52,7 +52,7 @@ impl HolderReports {
         let mut questions = Vec::new();
         for (_, id, name, scheduler) in known.into_iter().take(ASKED) {
             questions.push(async move {
-                let report = tokio::time::timeout(PATIENCE, app.survey.inspect(scheduler, name.to_owned()));
+                let report = tokio::time::timeout(TIMEOUT, app.survey.inspect(scheduler, name.to_owned()));
                 Some((id, name.to_owned(), report.await.ok()?.ok()?))
             });
         }

@@ -40,7 +40,7 @@ fn planner(case: Case) -> Planner {
     let mut planner = Planner::new(Limits::default(), NameHash::of("me"));
     planner.add_task(TASK, vec![PIECE_BYTES; PIECES as usize], &Bits::new(PIECES));
     let span = |n: u32| Span { blob: 0, range: ByteRange::new((n * PIECE_BYTES).into(), PIECE_BYTES.into()) };
-    let policy = Policy { patience: Duration::from_secs(10) };
+    let policy = Policy { timeout: Duration::from_secs(10) };
     planner.add_spans(TASK, (0..PIECES).map(span).collect(), policy, Moment::START);
     planner.set_supplier(TASK, Supplier::Myself);
     if case.wants_rest {

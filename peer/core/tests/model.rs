@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use d7y_peer_core::policy::{OVERDUE, PREHEAT_PATIENCE, QUIET};
+use d7y_peer_core::policy::{OVERDUE, PREHEAT_TIMEOUT, QUIET};
 use d7y_peer_core::{Bits, Limits, ParentId, Planner, Request};
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
@@ -276,7 +276,7 @@ impl Model {
         self.flights.retain(|_, flight| now.since(flight.since) < overdue);
         let requests = self.planner.next_requests(now);
         assert!(requests.is_sorted_by_key(|request| request.lane), "lanes out of order: {requests:?}");
-        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= PREHEAT_PATIENCE);
+        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= PREHEAT_TIMEOUT);
         let passes = |request: &&Request| starved && request.lane == Lane::Preheat;
         for request in &requests {
             let disturbed = self.flights.values().any(|flight| flight.lane < Lane::Preheat);

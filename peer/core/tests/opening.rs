@@ -23,7 +23,7 @@ struct Play {
 fn play(title: &str, script: &str) {
     let mut lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
     let role = if lines.next() == Some("seed") { Role::Seed } else { Role::Node };
-    let policy = Policy { patience: Duration::from_secs(10) };
+    let policy = Policy { timeout: Duration::from_secs(10) };
     let opening = Opening::new(policy, role, Moment::START);
     let mut play = Play { opening, plan: Plan::default(), now: Moment::START, after_read: None };
     for line in lines {
@@ -140,7 +140,7 @@ fn parents_are_asked_in_turn_and_then_again() {
 }
 
 #[test]
-fn the_patience_counts_from_the_last_sign_of_life() {
+fn the_timeout_counts_from_the_last_sign_of_life() {
     play(
         "a seed that reads a slow registry and then hangs",
         "node

@@ -38,7 +38,7 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
     planner.add_spans(
         TASK,
         (0..PIECES).map(span).collect(),
-        Policy { patience: Duration::from_secs(10) },
+        Policy { timeout: Duration::from_secs(10) },
         Moment::START,
     );
     planner.add_parent(SEED, Role::Seed, NameHash::of("seed"));

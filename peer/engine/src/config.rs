@@ -31,7 +31,7 @@ pub struct EngineConfig {
 
 impl EngineConfig {
     pub fn policy(&self) -> Policy {
-        Policy { patience: self.origin_fallback_after }
+        Policy { timeout: self.origin_fallback_after }
     }
 
     pub fn role(&self) -> Role {

@@ -22,7 +22,7 @@ use crate::error::{OriginError, Wait};
 use crate::file::{DirectFile, SignedUrl};
 use crate::net::addresses::{Reach, refused};
 use crate::net::{
-    AGENT, Patience, Payload, ProxyConnector, StreamedBody, Trust, connector, pool, unless_stranded,
+    AGENT, Payload, ProxyConnector, RetryPolicy, StreamedBody, Trust, connector, pool, unless_stranded,
     unreachable_host,
 };
 use crate::origin::{Origin, missing_ca};
@@ -212,9 +212,9 @@ impl Forwarder {
     }
 
     /// Any number of attempts, within `origin.timeouts.noProgress`.
-    pub(crate) fn patience(&self) -> Patience {
+    pub(crate) fn retry_policy(&self) -> RetryPolicy {
         let retry = RetryConfig { attempts: NonZeroU32::MAX, ..self.origin.config.retry.clone() };
-        Patience::new(retry, self.origin.config.timeouts.no_progress.get())
+        RetryPolicy::new(retry, self.origin.config.timeouts.no_progress.get())
     }
 
     fn response_timeout(&self) -> Duration {

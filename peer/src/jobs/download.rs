@@ -163,7 +163,7 @@ impl TaskDownload<'_> {
         let _ = tokio::task::spawn_blocking(move || here.recover(&recovered)).await;
         downloader.dedup().look_and_take(layer, Urgency::Now).await;
         downloader.complete(layer.clone(), holdings.missing(layer)).await;
-        let (patience, asked) = (self.services.origin_fallback_after, clock::now());
+        let (timeout, asked) = (self.services.origin_fallback_after, clock::now());
         let full_before = self.services.metrics.store_full.get();
         let mut stands = Standstill::new(0, asked);
         loop {
@@ -184,9 +184,7 @@ impl TaskDownload<'_> {
             // Pieces that wait for the disk are progress too.
             match stands.note(done + u64::from(layer.progress()), clock::now()) {
                 Duration::ZERO => {}
-                lasts
-                    if (lasts >= patience && !layer.is_writing()) || (is_refused && lasts >= ROOM_COMES) =>
-                {
+                lasts if (lasts >= timeout && !layer.is_writing()) || (is_refused && lasts >= ROOM_COMES) => {
                     return Err(self.stalled(full_before, failure));
                 }
                 // What a reader wanted besides and gave up waiting for stands behind all else by now.
@@ -194,7 +192,7 @@ impl TaskDownload<'_> {
             }
             downloader.fetcher().tell(task, TaskEvent::Awaited(asked)).await;
             // Whatever arrives, a look now and then is enough.
-            let _ = tokio::time::timeout(patience.min(POLL_EVERY), arrivals.next(usize::MAX)).await;
+            let _ = tokio::time::timeout(timeout.min(POLL_EVERY), arrivals.next(usize::MAX)).await;
             tokio::time::sleep(REPORT_EVERY).await;
             arrivals = downloader.arrivals(layer.pack());
         }

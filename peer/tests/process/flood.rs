@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Notify;
 
-use crate::{PATIENCE, Place, Running};
+use crate::{Place, Running, TIMEOUT};
 
 /// More than a seed has room for in all; `D7Y_HOSTILE_OPENINGS` says another number.
 const OPENINGS: u64 = 5000;
@@ -107,7 +107,7 @@ async fn open_and_leave(seed: SocketAddr, like: &LayerRef) {
     let digest = Sha256Digest(rand::random());
     let layer = LayerRef { digest, diff_id: digest, ..like.clone() };
     let open = if rand::random() { Open::new(layer) } else { Open::back_to_source(layer, None) };
-    OpenStream::connect(seed, &Identity::unencrypted(&digest.to_hex()), &open, PATIENCE).await.unwrap();
+    OpenStream::connect(seed, &Identity::unencrypted(&digest.to_hex()), &open, TIMEOUT).await.unwrap();
 }
 
 /// An address whose connections reach the seed from 127.0.0.2.
@@ -127,8 +127,8 @@ async fn from_another_address(seed: SocketAddr) -> SocketAddr {
 
 async fn read(node: &Place, layer: &LayerRef) {
     let client = LocalClient::new(node.path("run/peer.sock"));
-    let opened = client.open_layer(layer, PATIENCE).await.expect("the honest node is served");
-    client.ensure_range(layer.task(), ByteRange::new(0, FILE.len() as u64), PATIENCE).await.unwrap();
+    let opened = client.open_layer(layer, TIMEOUT).await.expect("the honest node is served");
+    client.ensure_range(layer.task(), ByteRange::new(0, FILE.len() as u64), TIMEOUT).await.unwrap();
     assert_eq!(fs::read(opened.device_path).unwrap(), FILE);
 }
 

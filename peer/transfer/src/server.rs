@@ -314,10 +314,10 @@ struct Bound {
 impl<P: Provider> Connection<P> {
     /// Succeeds when the client has ended an opening with a Hello, and so may send another Open.
     async fn read_requests(mut self, reader: &mut Reader, limits: &ServerLimits) -> Result<(), WireError> {
-        let mut patience = limits.first_request;
+        let mut timeout = limits.first_request;
         loop {
-            let request = tokio::time::timeout(patience, self.next_request(reader)).await;
-            patience = Duration::MAX;
+            let request = tokio::time::timeout(timeout, self.next_request(reader)).await;
+            timeout = Duration::MAX;
             let (header, payload) =
                 request.map_err(|_| WireError::Protocol("timed out waiting for a request"))??;
             match Request::parse(header, &payload)? {

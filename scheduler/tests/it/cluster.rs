@@ -17,7 +17,7 @@ use tonic::transport::Endpoint;
 use tonic::{Status, Streaming};
 
 /// Far above what any step needs.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const TASK: [u8; 32] = [7; 32];
 
 pub struct Cluster {
@@ -45,7 +45,7 @@ impl Cluster {
 
     pub async fn stop(&self) -> Result<(), TaskFailure> {
         self.tasks.shutdown().begin("test");
-        tokio::time::timeout(PATIENCE, self.tasks.finish()).await.unwrap()
+        tokio::time::timeout(TIMEOUT, self.tasks.finish()).await.unwrap()
     }
 
     pub async fn join(&self, name: &str, role: Role) -> Peer {
@@ -129,7 +129,7 @@ impl Peer {
     pub async fn hear(&mut self) -> Result<Option<Heard>, Status> {
         loop {
             let message =
-                tokio::time::timeout(PATIENCE, self.inbound.message()).await.expect("nothing was heard")?;
+                tokio::time::timeout(TIMEOUT, self.inbound.message()).await.expect("nothing was heard")?;
             let heard =
                 message.map(|message| message.message.expect("the scheduler sends what this contract knows"));
             if !matches!(heard, Some(Heard::State(_) | Heard::Quarantined(_))) {

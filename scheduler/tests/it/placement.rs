@@ -8,7 +8,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIMEOUT};
 
 #[tokio::test]
 async fn a_peer_that_joins_a_running_preheat_gets_its_grant() {
@@ -52,6 +52,6 @@ async fn preheats_that_are_not_said_to_their_end_are_few() {
             });
         }
     }
-    let first = tokio::time::timeout(PATIENCE, asked.join_next()).await.expect("nobody is refused");
+    let first = tokio::time::timeout(TIMEOUT, asked.join_next()).await.expect("nobody is refused");
     assert_eq!(first.unwrap().unwrap(), Code::ResourceExhausted);
 }

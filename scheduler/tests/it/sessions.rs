@@ -12,7 +12,7 @@ use d7y_scheduler_core::MAX_OPEN_PER_PEER;
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::cluster::{Cluster, PATIENCE, Peer, TASK, announce, announce_with, inventory, open, parents};
+use crate::cluster::{Cluster, Peer, TASK, TIMEOUT, announce, announce_with, inventory, open, parents};
 
 #[tokio::test]
 async fn an_opener_hears_of_the_lease_at_once_and_of_parents_as_they_come() {
@@ -92,7 +92,7 @@ async fn a_second_peer_of_the_same_id_is_refused_while_the_first_is_there() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, next).await.expect("once the first is gone, the second may have the id");
+    tokio::time::timeout(TIMEOUT, next).await.expect("once the first is gone, the second may have the id");
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn a_peer_that_never_reads_is_dropped() {
         () = watch => {}
         () = alive => panic!("the observer is gone"),
         () = nag => unreachable!(),
-        () = tokio::time::sleep(PATIENCE) => panic!("the peer that does not read is still there"),
+        () = tokio::time::sleep(TIMEOUT) => panic!("the peer that does not read is still there"),
     }
     assert_eq!(lazy.ends().await.unwrap().code(), Code::ResourceExhausted);
     assert_eq!(cluster.metric("sessions_ended_total{reason=\"not_reading\"}").await, Some(1));
@@ -243,7 +243,7 @@ async fn a_drain_tells_everyone_and_decides_nothing_more() {
     stopped.unwrap();
     // A process that another test starts has its socket, too, until the program runs.
     let closed = async { while TcpStream::connect(cluster.addresses.server).await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, closed).await.expect("nobody listens any more");
+    tokio::time::timeout(TIMEOUT, closed).await.expect("nobody listens any more");
 }
 
 #[tokio::test]
@@ -282,7 +282,7 @@ async fn metrics_show_who_is_there() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, shown).await.expect("the gauges follow the ticks");
+    tokio::time::timeout(TIMEOUT, shown).await.expect("the gauges follow the ticks");
     let expected = [
         ("peers{role=\"seed\"}", 1),
         ("peers{role=\"node\"}", 1),

@@ -24,7 +24,7 @@ use crate::stage::{
 };
 
 /// Shortens the wait before an image is reported as at risk.
-const IMPATIENT: &str = "fetch.originFallbackAfter=3s";
+const QUICK_FALLBACK: &str = "fetch.originFallbackAfter=3s";
 
 /// Applies an answer to the image's second layer, which holds its data.
 pub fn for_second_layer(image: &Image, answer: impl Fn() -> Answer + Send + Sync + 'static) -> Option<Rule> {
@@ -47,7 +47,7 @@ fn pull_and_lose_with(
 ) -> Result<D7yNode> {
     let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
     cluster.registry.counter.set_rule(for_second_layer(&data.image, stall));
-    let node = node(cluster, lab, "node", &[IMPATIENT], &[])?;
+    let node = node(cluster, lab, "node", &[QUICK_FALLBACK], &[])?;
     clients.iter().try_for_each(|client| client.pull(&node.node, wanted))?;
     let lazy = metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])?;
     ensure!(lazy == 2 * clients.len() as u64);

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use crate::stage::{in_lab, skipped};
 
 /// Far above what a boot of five services takes, in seconds.
-const PATIENCE: &str = "120";
+const TIMEOUT: &str = "120";
 /// Goes into control groups with the lab's name, which its end removes: systemd makes its own where it starts.
 const ENTER: &str = r#"for root in /sys/fs/cgroup/systemd /sys/fs/cgroup/unified /sys/fs/cgroup; do
     [ -e $root/cgroup.procs ] && mkdir $root/$1 && echo $$ > $root/$1/cgroup.procs
@@ -27,7 +27,7 @@ fn the_units_start_survive_kills_and_let_the_mounts_be_seen() -> Result<()> {
         let scratch = lab.dir().join("systemd");
         let status = Command::new("bash")
             .args(["-c", ENTER, "enter", lab.id(), "timeout"])
-            .args(["--signal=KILL", PATIENCE, "unshare", "--kill-child"])
+            .args(["--signal=KILL", TIMEOUT, "unshare", "--kill-child"])
             .args(["--mount", "--pid", "--fork", "--uts", "--ipc", "--net", "--cgroup", "bash"])
             .arg(tests.join("e2e/systemd.sh"))
             .args([&scratch, &lab.places.binaries])

@@ -8,7 +8,7 @@ use d7y_types::{ByteRange, LayerRef};
 
 use crate::daemon::PEER;
 use crate::obstacles::{free_address, healthy};
-use crate::running::{PATIENCE, Running, runtime};
+use crate::running::{Running, TIMEOUT, runtime};
 
 const BYTES: usize = 100_000;
 
@@ -33,8 +33,8 @@ fn the_peer_keeps_its_layers_when_the_clock_jumps() {
     let client = LocalClient::new(place.path().join(PEER.socket.unwrap().1));
     let reads = |layer: &LayerRef| {
         runtime.block_on(async {
-            client.open_layer(layer, PATIENCE).await.unwrap();
-            client.ensure_range(layer.digest, ByteRange::new(0, BYTES as u64), PATIENCE).await.unwrap();
+            client.open_layer(layer, TIMEOUT).await.unwrap();
+            client.ensure_range(layer.digest, ByteRange::new(0, BYTES as u64), TIMEOUT).await.unwrap();
         });
     };
     let mut peer = start();

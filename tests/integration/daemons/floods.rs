@@ -32,7 +32,7 @@ use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER};
 use crate::obstacles::free_address;
-use crate::running::{PATIENCE, Running, get};
+use crate::running::{Running, TIMEOUT, get};
 use crate::unhealthy::layer::TestLayer;
 use crate::way::from_host;
 
@@ -124,7 +124,7 @@ async fn connections_that_never_finish_their_preface_are_few_and_end() {
     victim.assert_grew_less(96, "prefaces");
     for mut stream in last.into_iter().map(|stream| TcpStream::from_std(stream).unwrap()) {
         let _ =
-            tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.expect("it is closed");
+            tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await.expect("it is closed");
     }
 }
 
@@ -143,7 +143,7 @@ async fn a_thousand_readers_of_one_address_that_take_nothing_cost_bounded_memory
     );
     let (layer, port) = (TestLayer::noise(8, 64 << 10).push(&registry), victim.running.address("transfer="));
     let opened =
-        LocalClient::new(victim.place.path().join("socket/peer.sock")).open_layer(&layer, PATIENCE).await;
+        LocalClient::new(victim.place.path().join("socket/peer.sock")).open_layer(&layer, TIMEOUT).await;
     let says = hostile::greedy("slow", &std::fs::read(opened.unwrap().index_path).unwrap()).unwrap();
     let (honest, open, mut held) = (from_host(2, port).await, Open::new(layer), Vec::new());
     for _ in 0..10 {
@@ -154,11 +154,11 @@ async fn a_thousand_readers_of_one_address_that_take_nothing_cost_bounded_memory
             stream.write_all(&says).await.unwrap();
             held.push(stream);
         }
-        let mut opening = OpenStream::connect(honest, &NODE, &open, PATIENCE).await.unwrap();
-        while !matches!(opening.next(PATIENCE).await.unwrap(), Opened::Index(_)) {}
+        let mut opening = OpenStream::connect(honest, &NODE, &open, TIMEOUT).await.unwrap();
+        while !matches!(opening.next(TIMEOUT).await.unwrap(), Opened::Index(_)) {}
     }
     // The first one is sent frames, not refusals: those of all its chunks would be 64 KiB.
-    tokio::time::timeout(PATIENCE, held[0].read_exact(&mut vec![0; 128 << 10])).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, held[0].read_exact(&mut vec![0; 128 << 10])).await.unwrap().unwrap();
     victim.assert_grew_less(192, "slow readers");
 }
 
@@ -218,10 +218,10 @@ async fn unfinished_messages_of_one_address_take_bounded_memory() {
         }
         let calls = join_all(calls).await;
         // Each is sent, or refused and dropped.
-        tokio::time::timeout(PATIENCE, join_all(sent)).await.unwrap();
+        tokio::time::timeout(TIMEOUT, join_all(sent)).await.unwrap();
         is_served(from_host(2, port).await, Speaks::Grpc(component)).await;
         victim.assert_grew_less(100, path);
-        let ends = tokio::time::timeout(PATIENCE, join_all(calls.into_iter().map(end))).await;
+        let ends = tokio::time::timeout(TIMEOUT, join_all(calls.into_iter().map(end))).await;
         assert!(!ends.expect("no stream waits for ever").contains(&Code::Ok));
     }
 }
@@ -262,7 +262,7 @@ async fn cve_2023_44487_streams_that_are_reset_at_once_pile_nothing_up() {
             let mut stream = TcpStream::connect(port).await.unwrap();
             let _ = stream.write_all(&said).await;
             is_served(honest, Speaks::Grpc(component)).await;
-            let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+            let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
             assert!(ended.is_ok(), "the connection is still served");
         }
         victim.assert_grew_less(32, path);
@@ -305,13 +305,13 @@ static NODE: LazyLock<Identity> = LazyLock::new(|| {
 });
 
 pub async fn connect(port: SocketAddr, me: &Identity, to: Component) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{port}")).unwrap().timeout(PATIENCE);
+    let endpoint = Endpoint::from_shared(format!("http://{port}")).unwrap().timeout(TIMEOUT);
     channel(&endpoint, me, to).await.unwrap()
 }
 
 async fn is_served(port: SocketAddr, speaks: Speaks) {
     match speaks {
-        Speaks::Pieces => drop(d7y_transfer::identify(port, &NODE, PATIENCE).await.unwrap()),
+        Speaks::Pieces => drop(d7y_transfer::identify(port, &NODE, TIMEOUT).await.unwrap()),
         Speaks::Grpc(Component::Manager) => {
             let mut manager = ManagerClient::new(connect(port, &NODE, Component::Manager).await);
             manager.discover(DiscoverRequest::default()).await.unwrap();

@@ -10,7 +10,7 @@ use d7y_types::{ByteRange, LayerRef};
 
 use crate::daemon::PEER;
 use crate::obstacles::{free_address, healthy, wait_for};
-use crate::running::{PATIENCE, Running, runtime};
+use crate::running::{Running, TIMEOUT, runtime};
 
 /// For a read that has to fail. The disk stays frozen until the reads that have to succeed have ended.
 const BRIEFLY: Duration = Duration::from_secs(1);
@@ -36,13 +36,13 @@ pub fn what_is_here_is_given() {
         client.open_layer(layer, within).await?;
         client.ensure_range(layer.digest, ByteRange::new(0, 1), within).await.map(drop)
     };
-    runtime.block_on(read(&here, PATIENCE)).unwrap();
+    runtime.block_on(read(&here, TIMEOUT)).unwrap();
 
     let frozen = Frozen::begin(running.id(), &disk);
     for _ in 0..3 {
         // As many as there are threads wait for the disk.
         assert!(runtime.block_on(read(&wanted, BRIEFLY)).is_err());
-        runtime.block_on(read(&here, PATIENCE)).unwrap();
+        runtime.block_on(read(&here, TIMEOUT)).unwrap();
         assert!(healthy(&address).starts_with("HTTP/1.1 "), "{}", healthy(&address));
     }
     let config = place.path().join("for-the-cli.yaml");

@@ -15,7 +15,7 @@ use d7y_types::LayerRef;
 
 use crate::daemon::{Daemon, PEER};
 use crate::obstacles::{free_address, healthy, wait_for};
-use crate::running::{PATIENCE, Running, runtime};
+use crate::running::{Running, TIMEOUT, runtime};
 
 /// Of the test's own, so that nobody else has its port 53.
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 36, 0, 1);
@@ -46,7 +46,7 @@ pub fn silent_then_wrong_then_right() {
     let open = async |layer: &LayerRef, deadline| client.open_layer(layer, deadline).await.is_ok();
 
     answers.store(RIGHT, Ordering::Relaxed);
-    assert!(runtime.block_on(open(&cached, PATIENCE)), "{:#?}", running.said);
+    assert!(runtime.block_on(open(&cached, TIMEOUT)), "{:#?}", running.said);
     for answer in [SILENT, WRONG] {
         answers.store(answer, Ordering::Relaxed);
         let began = Instant::now();

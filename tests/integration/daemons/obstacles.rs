@@ -159,7 +159,7 @@ fn no_descriptors(daemon: &Daemon) {
 }
 
 pub fn wait_for(what: &str, is_there: impl Fn() -> bool) {
-    let deadline = Instant::now() + running::PATIENCE;
+    let deadline = Instant::now() + running::TIMEOUT;
     while !is_there() {
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(5));

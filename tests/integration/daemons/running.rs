@@ -11,7 +11,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 /// Far above what any of these tests needs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// For the clients and registries of a test that is not asynchronous itself.
 pub fn runtime() -> tokio::runtime::Runtime {
@@ -48,7 +48,7 @@ impl Running {
 
     /// Records its log up to the line with these words. Nothing when the log ends before.
     fn listen(&mut self, words: Option<&str>) -> Option<String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             self.said.push(line.clone());
             if words.is_some_and(|words| line.contains(words)) {
@@ -131,7 +131,7 @@ pub fn get(address: impl ToSocketAddrs, path: &str) -> String {
 /// As [`get`], for any method and path, with more lines of headers and a body.
 pub fn ask(address: impl ToSocketAddrs, what: &str, headers: &str, body: &str) -> String {
     let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = format!("{what} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n{headers}\r\n{body}");
     stream.write_all(request.as_bytes()).unwrap();
     stream.read_to_string(&mut answer).unwrap();

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER};
 use crate::obstacles::{files, free_address, wait_for};
-use crate::running::{PATIENCE, Running, ask, get};
+use crate::running::{Running, TIMEOUT, ask, get};
 use crate::unhealthy::layer::TestLayer;
 
 const PASSWORD: &str = "hunter2";
@@ -97,9 +97,9 @@ async fn no_secret_of_a_private_pull_is_in_a_log_a_metric_a_file_or_an_environme
     let (client, image) =
         (LocalClient::new(node.place.path().join("socket/peer.sock")), format!("{}/app:1", registry.host()));
     let login = PutLogin { image: image.clone(), auth: format!("{LOGIN}=="), ..PutLogin::default() };
-    client.put_login(login, PATIENCE).await.unwrap();
-    client.open_layer(&pulled, PATIENCE).await.unwrap();
-    client.ensure_range(pulled.task(), ByteRange::new(0, 4096), PATIENCE).await.unwrap();
+    client.put_login(login, TIMEOUT).await.unwrap();
+    client.open_layer(&pulled, TIMEOUT).await.unwrap();
+    client.ensure_range(pulled.task(), ByteRange::new(0, 4096), TIMEOUT).await.unwrap();
     let api_token = preheat(manager.running.address("rest="), &registry.host(), &image);
 
     let mode = manager.place.path().join("manager/manager.db").metadata().unwrap().permissions().mode();

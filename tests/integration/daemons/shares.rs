@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use crate::daemon::{MANAGER, PEER, SCHEDULER};
 use crate::floods::{MESSAGE_BYTES, OF_MANAGER, OF_SCHEDULER, SECRET, SEED, Victim, call, connect, message};
-use crate::running::PATIENCE;
+use crate::running::TIMEOUT;
 use crate::way::from_host;
 
 /// The last bytes of its addresses: none of them reaches its own limit.
@@ -36,7 +36,7 @@ async fn one_name_from_many_addresses_has_the_connections_of_one_host() {
         let port = victim.running.address(field);
         let answered = async |me: &Identity, last| {
             let says = if to == Component::Peer { hostile::idle(me.name()) } else { PREFACE.to_vec() };
-            tokio::time::timeout(PATIENCE, greet(me, last, (port, to), &says)).await.unwrap()
+            tokio::time::timeout(TIMEOUT, greet(me, last, (port, to), &says)).await.unwrap()
         };
         let mut held = Vec::new();
         for _ in 0..1024 / ADDRESSES.len() {
@@ -95,19 +95,19 @@ async fn one_name_from_many_addresses_has_the_openings_of_one_host() {
                 compression: Compression::Gzip,
                 format: Format::Tar,
             });
-            openings.push(OpenStream::connect(address, &hostile, &open, PATIENCE).await.unwrap());
+            openings.push(OpenStream::connect(address, &hostile, &open, TIMEOUT).await.unwrap());
         }
     }
     let failures = openings.iter_mut().map(|opening| {
         Box::pin(async {
             loop {
-                if let Opened::Failed { message, .. } = opening.next(PATIENCE).await.unwrap() {
+                if let Opened::Failed { message, .. } = opening.next(TIMEOUT).await.unwrap() {
                     return message;
                 }
             }
         })
     });
-    let (first, ..) = tokio::time::timeout(PATIENCE, select_all(failures)).await.expect("one is refused");
+    let (first, ..) = tokio::time::timeout(TIMEOUT, select_all(failures)).await.expect("one is refused");
     assert!(first.contains("too many layers for the requesting host"), "{first}");
 }
 

@@ -12,7 +12,7 @@ use d7y_types::{Compression, LayerRef, Sha256Digest};
 use nix::sys::signal::Signal;
 
 use crate::daemon::{Daemon, HeldUp};
-use crate::running::{PATIENCE, Running, runtime};
+use crate::running::{Running, TIMEOUT, runtime};
 
 /// 128 and the signal.
 pub const CODES: [i32; 2] = [INTERRUPTED, TERMINATED];
@@ -95,7 +95,7 @@ fn waiting(socket: &Path) -> impl Any {
     };
     let runtime = runtime();
     let client = runtime.block_on(async { LocalClient::new(socket) });
-    runtime.spawn(async move { client.open_layer(&layer, PATIENCE).await });
+    runtime.spawn(async move { client.open_layer(&layer, TIMEOUT).await });
     let asked = registry.accept().unwrap();
     (runtime, registry, asked)
 }

@@ -81,7 +81,7 @@ async fn cve_2025_59346_a_node_reads_its_own_loopback_for_its_own_images_only() 
     let (own, inner) = (FakeRegistry::start().await, FakeRegistry::start().await);
     let layer = TestLayer::random(3, 10_000);
     let reference = layer.push(&own);
-    let cluster = Cluster::impatient();
+    let cluster = Cluster::with_quick_fallback();
     let node = cluster.start_with("node", &[], reachable).await;
     node.assert_reads(&reference, &layer).await;
     let planted = LayerRef { registry: inner.host().replace("127.0.0.1", "localhost"), ..layer.push(&inner) };

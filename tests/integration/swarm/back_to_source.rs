@@ -32,19 +32,19 @@ async fn read(seed: &Peer, layer: &LayerRef) {
 }
 
 /// A peer that never reads the origin because it has waited too long: a read that succeeds has not waited for that.
-fn patient(config: &mut Config) {
+fn long_timeout(config: &mut Config) {
     lazy(config);
     config.fetch.origin_fallback_after = NEVER.into();
 }
 
-fn patient_seed(config: &mut Config) {
+fn long_timeout_seed(config: &mut Config) {
     config.role = Role::Seed;
     config.fetch.origin_fallback_after = NEVER.into();
 }
 
 /// A seed with room for one of the two layers: what it reads again it keeps unpacked, too.
 fn small_seed(config: &mut Config) {
-    patient_seed(config);
+    long_timeout_seed(config);
     config.store.limit = ByteSize::mib(5);
 }
 
@@ -69,8 +69,8 @@ async fn read_unheld([one, two]: [&Peer; 2], reference: &LayerRef, layer: &TestL
 }
 
 /// Two seeds that name each other. The first one is restarted to learn the second one's address.
-async fn pair_of_seeds(cluster: &Cluster, patience: Duration) -> [Peer; 2] {
-    let seed = seed_with(fallback_after(patience));
+async fn pair_of_seeds(cluster: &Cluster, timeout: Duration) -> [Peer; 2] {
+    let seed = seed_with(fallback_after(timeout));
     let first = cluster.start_with("first", &[], &seed).await;
     let second = cluster.start_with("second", &[&first], &seed).await;
     second.wait_for_seeds().await;
@@ -98,7 +98,7 @@ async fn check_evicted_layer(scheduler: Option<&Scheduler>) {
     };
     let seed = start("seed", &[], small_seed).await;
     read(&seed, &reference).await;
-    let (one, two) = (start("one", &[&seed], patient).await, start("two", &[&seed], patient).await);
+    let (one, two) = (start("one", &[&seed], long_timeout).await, start("two", &[&seed], long_timeout).await);
     open_at([&one, &two], &reference).await;
     evict(&seed, &reference, &other).await;
     read_unheld([&one, &two], &reference, &layer).await;
@@ -119,12 +119,12 @@ async fn a_piece_that_nobody_has_does_not_wait_for_those_that_a_node_has() {
     read(&seed, &reference).await;
     let way = Way::new(Line::Good).await;
     let behind_it = |config: &mut Config| {
-        patient(config);
+        long_timeout(config);
         config.transfer.advertise = way.address.to_string();
     };
     let one = join_with(&cluster, scheduler.address, "one", behind_it).await;
     way.lead_to(one.running.transfer);
-    let two = join_with(&cluster, scheduler.address, "two", patient).await;
+    let two = join_with(&cluster, scheduler.address, "two", long_timeout).await;
     open_at([&one, &two], &reference).await;
     let half = layer.device.len() as u64 / 2;
     one.client.ensure_range(reference.digest, ByteRange::new(0, half), SOON).await.unwrap();
@@ -199,11 +199,11 @@ async fn the_end_of_a_large_layer_is_read_again_without_its_beginning() {
 async fn when_the_seed_that_has_a_layer_is_dead_another_one_reads_it_soon() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let scheduler = Scheduler::start().await;
-    let holder = join_with(&cluster, scheduler.address, "holder", patient_seed).await;
+    let holder = join_with(&cluster, scheduler.address, "holder", long_timeout_seed).await;
     read(&holder, &reference).await;
-    let spare = join_with(&cluster, scheduler.address, "spare", patient_seed).await;
-    let one = join_with(&cluster, scheduler.address, "one", patient).await;
-    let two = join_with(&cluster, scheduler.address, "two", patient).await;
+    let spare = join_with(&cluster, scheduler.address, "spare", long_timeout_seed).await;
+    let one = join_with(&cluster, scheduler.address, "one", long_timeout).await;
+    let two = join_with(&cluster, scheduler.address, "two", long_timeout).await;
     open_at([&one, &two], &reference).await;
     holder.crash().await;
     read_unheld([&one, &two], &reference, &layer).await;
@@ -216,12 +216,12 @@ async fn without_a_scheduler_the_next_seed_reads_what_only_a_dead_one_had() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let [first, second] = pair_of_seeds(&cluster, Duration::from_secs(10)).await;
     // Asked by a node, the seed that wins the rendezvous reads the layer, and it alone.
-    let scout = cluster.start_with("scout", &[&first, &second], patient).await;
+    let scout = cluster.start_with("scout", &[&first, &second], long_timeout).await;
     scout.wait_for_seeds().await;
     scout.client.open_layer(&reference, SOON).await.unwrap();
     scout.stop().await;
-    let one = cluster.start_with("one", &[&first, &second], patient).await;
-    let two = cluster.start_with("two", &[&first, &second], patient).await;
+    let one = cluster.start_with("one", &[&first, &second], long_timeout).await;
+    let two = cluster.start_with("two", &[&first, &second], long_timeout).await;
     for node in [&one, &two] {
         node.wait_for_seeds().await;
         node.client.open_layer(&reference, SOON).await.unwrap();
@@ -241,12 +241,12 @@ async fn when_the_seed_stays_dead_one_node_reads_again_and_the_others_take_from_
     let scheduler = Scheduler::start().await;
     let seed = join_with(&cluster, scheduler.address, "seed", |config| config.role = Role::Seed).await;
     read(&seed, &reference).await;
-    let patient = |config: &mut Config| {
+    let long_timeout = |config: &mut Config| {
         lazy(config);
         config.fetch.origin_fallback_after = HumanDuration::from_millis(2500);
         config.origin.timeouts.idle = Some(Duration::from_secs(2).into());
     };
-    let nodes = join_nodes(&cluster, scheduler.address, 3, patient).await;
+    let nodes = join_nodes(&cluster, scheduler.address, 3, long_timeout).await;
     open_at(&nodes, &reference).await;
     seed.crash().await;
     // The read takes longer than the others need to come to the end of their patience.
@@ -300,7 +300,7 @@ async fn the_origin_is_not_asked_again_for_readers_that_have_left() {
         config.fetch.origin_fallback_after = HumanDuration::from_millis(300);
     };
     // An eager node would read the origin already for the index if the machine is busy.
-    let node = cluster.start_with("node", &[&seed], patient).await;
+    let node = cluster.start_with("node", &[&seed], long_timeout).await;
     read(&node, &reference).await;
     node.stop().await;
     let node = cluster.start_with("node", &[&seed], eager).await;
@@ -379,7 +379,7 @@ async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
 async fn a_seed_completes_a_published_layer_from_a_peer_or_else_from_the_origin() {
     for has_peer in [true, false] {
         let (cluster, registry, layer) =
-            (Cluster::impatient(), FakeRegistry::start().await, TestLayer::plain(10));
+            (Cluster::with_quick_fallback(), FakeRegistry::start().await, TestLayer::plain(10));
         let reference = layer.push(&registry);
         let seed = cluster.seed_of(&reference).await;
         let other = cluster.start("other", Role::Seed, &[&seed]).await;

@@ -8,7 +8,7 @@ use crate::{SOON, blob_requests};
 /// Neither is a liar: the other's chunks are of no use, and what nobody has is read from the origin.
 #[tokio::test(flavor = "multi_thread")]
 async fn honest_builders_with_other_tables_are_not_shunned() {
-    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(20, 50_000).await;
+    let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(20, 50_000).await;
     let (fast, small) = (cluster.seed_of(&reference).await, cluster.start("small", Role::Seed, &[]).await);
     small.store_compressed(&reference, &layer);
 

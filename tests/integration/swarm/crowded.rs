@@ -19,12 +19,12 @@ async fn openings_that_never_end_hold_up_no_other_registry_and_go_with_their_ask
     let (registry, cluster, layer) =
         (FakeRegistry::start().await, Cluster::new(), TestLayer::random(5, 50_000));
     let reference = layer.push(&registry);
-    let patient = |config: &mut Config| {
+    let long_timeout = |config: &mut Config| {
         config.role = Role::Seed;
         config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
         config.origin.timeouts.response = Some(Duration::from_secs(100).into());
     };
-    let seed = cluster.start_with("seed", &[], patient).await;
+    let seed = cluster.start_with("seed", &[], long_timeout).await;
     let (mut silent, mut askers) = (Vec::new(), Vec::new());
     for number in 0..20 {
         silent.push(TcpListener::bind("127.0.0.1:0").await.unwrap());

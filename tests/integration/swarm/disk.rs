@@ -79,7 +79,8 @@ async fn a_rebooted_node_confirms_the_whole_of_a_layer_in_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cut_leaves_an_unused_image_complete_or_at_risk() {
     let play = async |(lost, needs_download): (&[&str], bool)| {
-        let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
+        let (cluster, registry, layer, reference) =
+            Cluster::with_quick_fallback().with_layer(40, 50_000).await;
         let node = cluster.start("node", Role::Node, &[]).await;
         node.assert_reads(&reference, &layer).await;
         let device = node.file_of(&reference, "device");
@@ -123,7 +124,7 @@ async fn a_deleted_store_is_filled_again_whether_the_peer_runs_or_not() {
     let registry = FakeRegistry::start().await;
     let (first, second) = (TestLayer::random(20, 50_000), TestLayer::random(21, 50_000));
     let (first_reference, second_reference) = (first.push(&registry), second.push(&registry));
-    let cluster = Cluster::impatient();
+    let cluster = Cluster::with_quick_fallback();
     let (seed, node) = cluster.seed_and_node().await;
     node.assert_reads(&first_reference, &first).await;
     node.delete_store();

@@ -158,7 +158,7 @@ async fn a_long_line_branches_at_a_node_and_not_at_the_seed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_dies_midway_costs_the_origin_little_more_than_one_copy() {
     const BYTES: usize = 12 << 20;
-    let (cluster, origin, content, file) = Cluster::impatient().with_file(BYTES).await;
+    let (cluster, origin, content, file) = Cluster::with_quick_fallback().with_file(BYTES).await;
     // The seed is not further ahead on a busy machine.
     let rest = origin.withhold(BYTES / 3 + (512 << 10)..BYTES);
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;

@@ -136,12 +136,12 @@ async fn a_forged_completion_is_found_out_by_the_forgers_own_map() {
         (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
     let layer = TestLayer::random(20, 50_000);
     let reference = layer.push(&registry);
-    let patient = |config: &mut Config| {
+    let long_timeout = |config: &mut Config| {
         (config.fetch.background, config.fetch.origin_fallback_after) =
             (false, HumanDuration::from_secs(600));
     };
     let seed = cluster.seed_of(&reference).await;
-    let forger = cluster.start_with("forger", &[&seed], patient).await;
+    let forger = cluster.start_with("forger", &[&seed], long_timeout).await;
     forger.client.open_layer(&reference, SOON).await.unwrap();
     seed.crash().await;
     let mut session = Session::of("forger", wire::Role::Node, forger.running.transfer, &scheduler).await;

@@ -32,14 +32,14 @@ async fn queued_layer_is_refused_when_its_turn_shows_that_it_is_lost() {
         assert_eq!(refused(hurried).0, Reason::Deadline);
         drop(withheld);
     };
-    let (patient, ()) = tokio::join!(node.client.open_if_supplied(&lost, SOON / 100, SOON), release);
-    assert_eq!(refused(patient).0, Reason::NotFound);
+    let (waited, ()) = tokio::join!(node.client.open_if_supplied(&lost, SOON / 100, SOON), release);
+    assert_eq!(refused(waited).0, Reason::NotFound);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_lasting_failure_that_the_seed_confirms_is_gone() {
     let play = async |(case, turn, has_seed, expected): (&str, Turn, bool, bool)| {
-        let cluster = if has_seed { Cluster::new() } else { Cluster::impatient() };
+        let cluster = if has_seed { Cluster::new() } else { Cluster::with_quick_fallback() };
         let (cluster, registry, _layer, reference) = cluster.with_layer(4, 50_000).await;
         registry.always(turn);
         let (seed, node) = cluster.seed_and_node().await;

@@ -141,7 +141,7 @@ async fn a_seed_whose_key_is_not_listed_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_seed_does_not_keep_a_node_from_its_layer() {
-    let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(5, 30_000).await;
+    let (cluster, _registry, layer, reference) = Cluster::with_quick_fallback().with_layer(5, 30_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     seed.kill();
     let node = cluster.start("node", Role::Node, &[&seed]).await;
@@ -153,13 +153,13 @@ async fn a_seed_that_dies_after_long_work_may_come_back() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(100, 50_000).await;
     registry.then([Turn::Stall(2_000_000)]);
     let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let patience = Duration::from_secs(4);
-    let node = cluster.start_with("node", &[&seed], fallback_after(patience)).await;
+    let timeout = Duration::from_secs(4);
+    let node = cluster.start_with("node", &[&seed], fallback_after(timeout)).await;
     let reading = std::time::Instant::now();
     let restart = async {
         seed.wait_for_metric(FROM_ORIGIN, 1.0).await;
         // Long after the patience of a node that gets nothing would be over.
-        tokio::time::sleep_until((reading + patience).into()).await;
+        tokio::time::sleep_until((reading + timeout).into()).await;
         let address = seed.crash().await;
         let again = |config: &mut Config| (config.role, config.transfer.listen) = (Role::Seed, address);
         cluster.start_with("seed", &[], again).await
@@ -211,7 +211,7 @@ async fn a_registry_that_breaks_off_is_resumed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_whose_disk_lies_is_found_out_and_the_origin_helps() {
-    let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(10, 50_000).await;
+    let (cluster, _registry, layer, reference) = Cluster::with_quick_fallback().with_layer(10, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     seed.damage_device(&reference);
@@ -310,7 +310,7 @@ async fn a_full_store_serves_uncached_and_raises_one_alarm() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mounted_layer_that_no_peer_has_exceeds_the_limit_and_is_downloaded_once_more() {
-    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(60, 50_000).await;
+    let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(60, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     let limited = |config: &mut Config| {

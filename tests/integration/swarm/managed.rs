@@ -26,7 +26,7 @@ use crate::rig::{Cluster, Peer, any, in_cluster, loopback_origin, member, wait_f
 /// `root:` and the password of [`Manager`], in Base64.
 pub const LOGIN: &str = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
 /// Leases, reconnects and retries add up; a test that waits this long has failed.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Manager, scheduler, a seed and nodes, each of which can be killed and started again where it was.
 pub struct Site {
@@ -113,7 +113,7 @@ impl Site {
     }
 
     pub async fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let answer = self.ask("GET", path, &Value::Null).await;
             if wanted(&answer) {
@@ -181,7 +181,7 @@ pub async fn assert_read(nodes: impl IntoIterator<Item = &Peer>, layers: &[(Laye
 async fn leave_with_indexes(seed: Peer, nodes: &[Peer], layers: &[(LayerRef, TestLayer)]) {
     for (reference, _) in layers {
         for peer in [&seed].into_iter().chain(nodes) {
-            peer.client.open_layer(reference, PATIENCE).await.unwrap();
+            peer.client.open_layer(reference, TIMEOUT).await.unwrap();
         }
     }
     seed.crash().await;
@@ -261,16 +261,16 @@ async fn a_preheat_ends_on_a_node_whose_readers_never_rest() {
     let read = busy.push(&registry);
     let seed = site.join("seed", Role::Seed).await;
     // Whoever comes while the seed still reads the registry is given all that it reads.
-    seed.client.open_layer(&read, PATIENCE).await.unwrap();
+    seed.client.open_layer(&read, TIMEOUT).await.unwrap();
     let one = site.join("one", Role::Node).await;
-    one.client.open_layer(&read, PATIENCE).await.unwrap();
+    one.client.open_layer(&read, TIMEOUT).await.unwrap();
     site.assert_ends(site.preheat(&name, "single-seed").await, "SUCCESS").await;
     let job = site.preheat(&name, "all-peers").await;
     let path = format!("/api/v1/jobs/{job}");
     // Backwards: nothing is read ahead, so that each read wants something that is missing.
     for number in (0..400).rev() {
         let range = ByteRange::new(number * (16 << 10), 16 << 10);
-        one.client.ensure_range(read.digest, range, PATIENCE).await.unwrap();
+        one.client.ensure_range(read.digest, range, TIMEOUT).await.unwrap();
         let now = site.ask("GET", &path, &Value::Null).await;
         if now["state"] != "PENDING" {
             assert_eq!(now["state"], "SUCCESS", "{now}");

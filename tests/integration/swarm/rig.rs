@@ -56,8 +56,8 @@ pub fn seed_with(change: impl Fn(&mut Config)) -> impl Fn(&mut Config) {
 }
 
 /// A peer that waits this long for the others before it reads the origin itself.
-pub fn fallback_after(patience: Duration) -> impl Fn(&mut Config) + Copy {
-    move |config| config.fetch.origin_fallback_after = patience.into()
+pub fn fallback_after(timeout: Duration) -> impl Fn(&mut Config) + Copy {
+    move |config| config.fetch.origin_fallback_after = timeout.into()
 }
 
 /// Restores the fallback time of an installed peer, where a rig has changed it.
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// For tests in which a peer has to give up on the others and read the origin.
-    pub fn impatient() -> Self {
+    pub fn with_quick_fallback() -> Self {
         Self { origin_fallback_after: HumanDuration::from_millis(1500), ..Self::new() }
     }
 
@@ -361,8 +361,8 @@ pub async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
     until_within(SOON, what, is_so).await;
 }
 
-pub async fn until_within(patience: Duration, what: &str, is_so: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + patience;
+pub async fn until_within(timeout: Duration, what: &str, is_so: impl AsyncFn() -> bool) {
+    let deadline = Instant::now() + timeout;
     while !is_so().await {
         assert!(Instant::now() < deadline, "never: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;

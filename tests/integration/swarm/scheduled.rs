@@ -17,7 +17,7 @@ use crate::way::{Line, Way};
 use crate::{NEVER, SOON, blob_requests};
 
 /// Longer than all patience in the product.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub async fn join(cluster: &Cluster, scheduler: SocketAddr, name: &str, role: Role) -> Peer {
     join_with(cluster, scheduler, name, |config| config.role = role).await
@@ -86,8 +86,8 @@ async fn a_seed_that_has_a_rotten_frame_is_told_and_reads_it_again() {
     node.client.open_layer(&reference, SOON).await.unwrap();
     seed.damage_device(&reference);
     // Before the node would read by itself, four times its patience after the first read.
-    let patience = Duration::from_secs(8);
-    let read = tokio::time::timeout(patience * 3, node.assert_reads(&reference, &layer));
+    let timeout = Duration::from_secs(8);
+    let read = tokio::time::timeout(timeout * 3, node.assert_reads(&reference, &layer));
     read.await.expect("the seed is told");
     assert_eq!(node.metric(FROM_ORIGIN).await, 0.0);
 }
@@ -161,10 +161,10 @@ async fn when_the_seed_dies_after_long_work_one_node_takes_over_and_the_others_f
     registry.then([Turn::Drip(50_000)]);
     let scheduler = Scheduler::start().await;
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
-    let patience = Duration::from_secs(1);
+    let timeout = Duration::from_secs(1);
     let trusting = |config: &mut Config| {
         config.index_trust.signing_key = Secret::new(SEED_KEY);
-        config.fetch.origin_fallback_after = patience.into();
+        config.fetch.origin_fallback_after = timeout.into();
         config.fetch.background = true;
     };
     let one = join_with(&cluster, scheduler.address, "one", trusting).await;
@@ -173,7 +173,7 @@ async fn when_the_seed_dies_after_long_work_one_node_takes_over_and_the_others_f
     let crash = async {
         seed.wait_for_metric(FROM_ORIGIN, 1.0).await;
         // Long after the patience of a node that gets nothing would be over, with a scheduler too.
-        tokio::time::sleep_until((reading + patience * 5).into()).await;
+        tokio::time::sleep_until((reading + timeout * 5).into()).await;
         seed.crash().await;
     };
     tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer), crash);
@@ -221,12 +221,12 @@ async fn a_slow_scheduler_sends_nobody_to_the_origin_before_time() {
     let (cluster, _registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
     let scheduler = Scheduler::start().await;
     let way = Way::to(scheduler.address, Line::Good).await;
-    let patience = Duration::from_secs(3);
-    let node = join_with(&cluster, way.address, "node", fallback_after(patience)).await;
+    let timeout = Duration::from_secs(3);
+    let node = join_with(&cluster, way.address, "node", fallback_after(timeout)).await;
     way.set(Line::Cut);
     let asked = std::time::Instant::now();
     node.assert_reads(&reference, &layer).await;
-    assert!(asked.elapsed() >= patience, "it read the origin after {:?}", asked.elapsed());
+    assert!(asked.elapsed() >= timeout, "it read the origin after {:?}", asked.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -241,7 +241,7 @@ async fn a_node_that_was_cut_off_from_the_scheduler_is_found_again() {
     node.assert_reads(&of_before, &before).await;
     way.set(Line::Cut);
     node.assert_reads(&of_meanwhile, &meanwhile).await;
-    until_within(PATIENCE, "it notices", async || {
+    until_within(TIMEOUT, "it notices", async || {
         !node.client.status(SOON).await.unwrap().scheduler_connected
     })
     .await;
@@ -262,15 +262,15 @@ async fn a_node_that_alone_does_not_reach_a_holder_reads_for_itself() {
     let behind_it = seed_with(|config| config.transfer.advertise = way.address.to_string());
     let seed = join_with(&cluster, scheduler.address, "seed", behind_it).await;
     way.lead_to(seed.running.transfer);
-    let patient = fallback_after(NEVER);
-    let idle = join_with(&cluster, scheduler.address, "idle", patient).await;
-    let node = join_with(&cluster, scheduler.address, "node", patient).await;
+    let long_timeout = fallback_after(NEVER);
+    let idle = join_with(&cluster, scheduler.address, "idle", long_timeout).await;
+    let node = join_with(&cluster, scheduler.address, "node", long_timeout).await;
     // Who follows its first read has all of it.
     for peer in [&seed, &idle, &node] {
         peer.client.open_layer(&reference, SOON).await.unwrap();
     }
     way.set(Line::Silent);
-    node.assert_reads_within(&reference, &layer, PATIENCE).await;
+    node.assert_reads_within(&reference, &layer, TIMEOUT).await;
     assert_eq!(blob_requests(&registry), 2);
 }
 
@@ -282,9 +282,9 @@ async fn peers_that_have_all_lost_a_layer_do_not_wait_for_each_other() {
     for (name, role) in
         [("one", Role::Node), ("two", Role::Node), ("three", Role::Node), ("seed", Role::Seed)]
     {
-        let patient =
+        let long_timeout =
             |config: &mut Config| (config.role, config.fetch.origin_fallback_after) = (role, NEVER.into());
-        peers.push(join_with(&cluster, scheduler.address, name, patient).await);
+        peers.push(join_with(&cluster, scheduler.address, name, long_timeout).await);
     }
     for peer in &peers {
         peer.client.open_layer(&reference, SOON).await.unwrap();

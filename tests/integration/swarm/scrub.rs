@@ -82,7 +82,7 @@ async fn a_seed_fetches_the_frames_that_its_disk_lost_from_a_node() {
 /// Who has the device mounted asks nobody: as urgent as a read, so that the origin is asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_nobody_else_has_comes_from_the_origin_unasked() {
-    let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
+    let (cluster, _registry, layer, reference) = Cluster::with_quick_fallback().with_layer(40, 50_000).await;
     let node = cluster.start_with("node", &[], scrubs).await;
     node.assert_reads(&reference, &layer).await;
     let device = node.file_of(&reference, "device");
@@ -99,7 +99,7 @@ async fn what_nobody_else_has_comes_from_the_origin_unasked() {
 /// What is mounted is read on as it is, whoever could give it when.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_nobody_gives_is_asked_for_again() {
-    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
+    let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(40, 50_000).await;
     // What is lost is asked for within 1.2 s, and again after 6 s.
     let hasty = |config: &mut Config| {
         scrubs(config);

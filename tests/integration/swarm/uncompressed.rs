@@ -41,7 +41,7 @@ async fn a_layer_has_one_stored_form_and_the_link_carries_it_compressed() {
 async fn a_lost_chunk_is_made_again_in_the_form_that_its_layer_has() {
     for form in ["device", "pack"] {
         let (registry, layer, cluster) =
-            (FakeRegistry::start().await, TestLayer::with_zeros(4, 150_000), Cluster::impatient());
+            (FakeRegistry::start().await, TestLayer::with_zeros(4, 150_000), Cluster::with_quick_fallback());
         let (reference, seed) = (layer.push(&registry), start(&cluster, "seed", &[]).await);
         if form == "pack" {
             seed.store_compressed(&reference, &layer);

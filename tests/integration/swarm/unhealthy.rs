@@ -48,12 +48,12 @@ async fn a_mended_registry_is_read_at_once() {
     let scheduler = Scheduler::start().await;
     let role = seed_with(hasty);
     let _seed = join_with(&cluster, scheduler.address, "seed", role).await;
-    let patient = |config: &mut Config| {
+    let long_timeout = |config: &mut Config| {
         hasty(config);
         // Who waited for it would come too late.
         config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
     };
-    let node = join_with(&cluster, scheduler.address, "node", patient).await;
+    let node = join_with(&cluster, scheduler.address, "node", long_timeout).await;
     let (tried, other) = (TestLayer::random(20, 50_000), TestLayer::random(21, 50_000));
     registry.always(Turn::status(503));
     let reference = tried.push(&registry);
@@ -69,7 +69,7 @@ async fn a_mended_registry_is_read_at_once() {
 /// The index is known, and the seed that had the chunks is gone.
 async fn unheld(registry: &FakeRegistry, layer: &TestLayer) -> (Cluster, Peer, LayerRef) {
     let reference = layer.push(registry);
-    let cluster = Cluster::impatient();
+    let cluster = Cluster::with_quick_fallback();
     let seed = cluster.seed_of(&reference).await;
     let node = cluster.start_lazy("node", &[&seed]).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
@@ -101,7 +101,7 @@ async fn a_layer_is_read_where_another_image_has_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_rotten_frame_at_the_only_seed_costs_one_chunk_and_is_mended() {
-    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(20, 50_000).await;
+    let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(20, 50_000).await;
     let seed = cluster.seed_of(&reference).await;
     let node = cluster.start_lazy("node", &[&seed]).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
@@ -161,7 +161,7 @@ async fn a_read_does_not_wait_for_a_parent_that_falls_silent() {
 /// It was asked 121,841 times, and the read failed beside somebody who had the layer.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_denies_what_it_said_that_it_has_is_left_for_who_has_it() {
-    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(20, 50_000).await;
+    let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(20, 50_000).await;
     let seed = cluster.seed_of(&reference).await;
     let liar = Liar::start(Lie::Denied(seed.sealed_index(&reference)), member("liar")).await;
     let first = |config: &mut Config| config.seeds.insert(0, liar.address.to_string());
@@ -175,7 +175,8 @@ async fn who_denies_what_it_said_that_it_has_is_left_for_who_has_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_parent_that_sends_what_is_no_layer_is_asked_once_and_the_origin_helps() {
     for lie in [Lie::Rotten, Lie::Repeated] {
-        let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(10, 50_000).await;
+        let (cluster, registry, layer, reference) =
+            Cluster::with_quick_fallback().with_layer(10, 50_000).await;
         let liar = Liar::start(lie, member("liar")).await;
         let told = |config: &mut Config| config.seeds = vec![liar.address.to_string()];
         let node = cluster.start_with("node", &[], told).await;
@@ -191,7 +192,7 @@ async fn a_parent_that_sends_more_pieces_than_a_file_has_is_left_at_its_end() {
         let (origin, content) = (FakeRegistry::start().await, content(bytes));
         let file = origin.add_blob("files", content.clone());
         let liar = Liar::start(Lie::Endless, member("liar")).await;
-        let cluster = Cluster::impatient();
+        let cluster = Cluster::with_quick_fallback();
         let node =
             cluster.start_with("node", &[], |config| config.seeds = vec![liar.address.to_string()]).await;
         assert!(node.file(&wanted(&file)).await.unwrap() == content);

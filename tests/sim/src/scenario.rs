@@ -110,7 +110,7 @@ pub fn check(number: u64) -> Result<Report, String> {
 /// Until a node reads the origin although others should: the time in which it finds out that they hang, four times its patience,
 /// its turn among many, and what it takes to dial them again.
 fn longest_wait(settings: &Settings) -> Duration {
-    settings.patience * 5 + Duration::from_secs(25)
+    settings.timeout * 5 + Duration::from_secs(25)
 }
 
 fn fault(settings: &Settings, report: &Report) -> Option<String> {

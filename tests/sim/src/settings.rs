@@ -43,7 +43,7 @@ pub struct Settings {
     /// A peer announces together the pieces that have come in this time. Daemons announce each at once, which takes longer to simulate.
     pub haves_every: Duration,
     /// `fetch.originFallbackAfter`.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// The time that a node's client waits for a sign that the task comes, as the snapshotter does. Without it, it waits like a preheat.
     pub client_waits: Option<Duration>,
     pub incidents: Vec<Incident>,
@@ -95,7 +95,7 @@ impl Settings {
             origin_delay: Duration::ZERO,
             origin_trail: 0.0,
             haves_every: Duration::from_millis(5),
-            patience: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
             client_waits: None,
             incidents: Vec::new(),
         }

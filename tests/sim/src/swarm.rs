@@ -191,7 +191,7 @@ impl Swarm {
     }
 
     fn policy(&self) -> Policy {
-        Policy { patience: self.settings.patience }
+        Policy { timeout: self.settings.timeout }
     }
 
     fn after(&mut self, time: Duration, what: Happening) {
@@ -279,7 +279,7 @@ impl Swarm {
             Task::Read { piece, end, attempt, .. } => self.read(peer, piece..end, attempt),
             Task::Intake { bytes, .. } => self.report_intake(peer, bytes),
             Task::RideOut(read) => self.ride_out(peer, read),
-            Task::Impatient => self.hear_word(peer),
+            Task::ClientTimeout => self.hear_word(peer),
             Task::Touch => self.touch(peer),
         }
         self.tick(peer);

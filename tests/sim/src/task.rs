@@ -68,7 +68,7 @@ pub enum Task {
     /// A sign of life between that read and the next one.
     RideOut(u32),
     /// The client's wait for a sign ends.
-    Impatient,
+    ClientTimeout,
     /// The container reads its next piece.
     Touch,
 }

@@ -9,9 +9,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than the manager takes for a request: who gives a change up does not know whether it is made.
-const PATIENCE_OF_A_CHANGE: Duration = Duration::from_secs(35);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
 /// A larger response is an error. A job has a row for each layer on each peer, so it can have tens of megabytes.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
@@ -49,8 +49,8 @@ pub async fn send_over<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             incomplete: response.header("x-incomplete").map(str::to_owned),
         })
     };
-    let patience = if request.method == "GET" { PATIENCE } else { PATIENCE_OF_A_CHANGE };
-    timeout(patience, exchange).await.with_context(|| format!("no answer within {patience:?}"))?
+    let time_limit = if request.method == "GET" { TIMEOUT } else { CHANGE_TIMEOUT };
+    timeout(time_limit, exchange).await.with_context(|| format!("no answer within {time_limit:?}"))?
 }
 
 /// A wildcard is an address to listen on, not to ask.

@@ -92,7 +92,7 @@ pub struct Files {
     policy: Policy,
     origin: Origin,
     peer: LocalClient,
-    patience: Duration,
+    read_timeout: Duration,
     all_quota_waits: Duration,
     liveness: Liveness,
     opens: Opens,
@@ -239,8 +239,8 @@ impl Files {
             origin,
             liveness: Liveness::new(peer.clone(), config.local.socket.exists()),
             peer,
-            patience: d7y_peer_core::Policy { patience: config.fetch.origin_fallback_after.get() }
-                .patience_of_programs(),
+            read_timeout: d7y_peer_core::Policy { timeout: config.fetch.origin_fallback_after.get() }
+                .program_timeout(),
             all_quota_waits: config.origin.retry.all_quota_waits(),
             own_copies: Semaphore::new(OWN_COPIES_AT_ONCE),
             own_room: Semaphore::new(OWN_COPIES_BYTES),
@@ -340,10 +340,11 @@ impl Files {
             let download = self.locate(file).await.ok()?.located.download();
             let wanted = GetFile { only_here: true, ..self.wanted(file, &download) };
             // The peer hashes a file first whose table no key of the cluster has signed.
-            let (progress, whole) = self.peer.get_file(wanted, self.patience, self.patience).await.ok()?;
+            let (progress, whole) =
+                self.peer.get_file(wanted, self.read_timeout, self.read_timeout).await.ok()?;
             whole.filter(|_| Some(progress.bytes_total) == file.found.version.bytes)
         };
-        if self.liveness.is_mute() { None } else { timeout(self.patience, asking).await.ok()? }
+        if self.liveness.is_mute() { None } else { timeout(self.read_timeout, asking).await.ok()? }
     }
 
     /// A file whose pages the kernel is to forget, because it does not match its digest or will be passed through.
@@ -358,7 +359,7 @@ impl Files {
 
     async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Got> {
         let file = &self.all[number];
-        let admitted = self.locate_patiently(file).await?;
+        let admitted = self.locate_with_retries(file).await?;
 
         if !((self.policy.verifies_first || file.is_small()) && admitted.located.download().digest.is_some())
         {
@@ -435,7 +436,7 @@ impl Files {
                 Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes.into())),
                 // The peer has refused at once, and waiting brings no version back.
                 Ok(Err(error))
-                    if miss == Stall::Silent && is_gone(&error) && began.elapsed() < self.patience =>
+                    if miss == Stall::Silent && is_gone(&error) && began.elapsed() < self.read_timeout =>
                 {
                     bail!("{why}; its origin: {error}")
                 }

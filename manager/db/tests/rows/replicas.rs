@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 fn seconds(seconds: u64) -> Timestamp {
     T.plus(Duration::from_secs(seconds))
@@ -83,8 +83,8 @@ async fn an_outage_of_all_replicas_counts_against_no_member_and_that_of_one_revi
         for (heard, name) in [(100, "a"), (85, "b"), (84, "c")] {
             db.register(member(Kind::Seed, name, name), T, seconds(heard)).await.unwrap();
         }
-        db.wind_clock(back, Some(PATIENCE)).await.unwrap();
-        let found = db.alive(Kind::Seed, back.minus(PATIENCE)).await.unwrap();
+        db.wind_clock(back, Some(TIMEOUT)).await.unwrap();
+        let found = db.alive(Kind::Seed, back.minus(TIMEOUT)).await.unwrap();
         assert_eq!(found.into_iter().map(|row| row.name).collect::<Vec<_>>(), alive);
     }
 }

@@ -67,7 +67,7 @@ impl Completion {
 
     /// A layer whose obstacle is known is reported sooner than one that is only silent.
     pub fn is_at_risk(&self, has_cause: bool, now: Moment) -> bool {
-        let after = if has_cause { self.policy.patience } else { self.policy.patience * AT_RISK_TIMES };
+        let after = if has_cause { self.policy.timeout } else { self.policy.timeout * AT_RISK_TIMES };
         now.since(self.progressed) >= after
     }
 }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     fn completion() -> Completion {
-        Completion::new(Policy { patience: Duration::from_secs(10) }, at(0))
+        Completion::new(Policy { timeout: Duration::from_secs(10) }, at(0))
     }
 
     fn attempts(completion: &mut Completion, seconds: std::ops::Range<u64>) -> Vec<u64> {

@@ -26,7 +26,7 @@ impl Policy {
     /// may be back soon.
     pub fn fill_for(self, role: Role, holders: Holders) -> Duration {
         match (holders, role) {
-            (Holders::Here | Holders::Connected, _) => self.patience,
+            (Holders::Here | Holders::Connected, _) => self.timeout,
             (_, Role::Node) => self.turn_after(),
             (Holders::Nobody, Role::Seed) => UNHELD,
             (Holders::Unknown, Role::Seed) => Duration::ZERO,

@@ -186,7 +186,7 @@ impl BackToSource {
             // What was found out before they came stands until the origin may be read again; and not when somebody else sees to it.
             let stands = *at >= case.unheld_since || now < case.stands_until || case.has_changed(now);
             let is_tried = case.running.is_some() || case.agreed.is_some_and(|agreed| agreed >= *at);
-            let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= case.patience(policy);
+            let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= case.timeout(policy);
             let is_over = stands && !is_tried && have_waited && !goes_on(*task);
             is_over.then(|| {
                 (case.waits, case.refused_at) = (None, Some(now));
@@ -223,7 +223,7 @@ impl BackToSource {
                 }
                 case.asked_another(policy, now);
                 if !only_asks {
-                    case.not_before = now + policy.patience;
+                    case.not_before = now + policy.timeout;
                 }
             }
             End::Unanswered => {
@@ -262,7 +262,7 @@ impl BackToSource {
     /// The failure of a recent read that got no connection.
     pub fn outage(&self, task: TaskId, now: Moment) -> Option<OpenFailure> {
         let (failure, at) = self.cases.get(&task).filter(|case| case.is_outage)?.failure.as_ref()?;
-        (now.since(*at) < self.policy.patience).then(|| failure.clone())
+        (now.since(*at) < self.policy.timeout).then(|| failure.clone())
     }
 
     /// The origin's last failure, if it came at `since` or later, or if the origin is still left alone because its content changed.
@@ -341,9 +341,9 @@ impl Case {
     }
 
     /// The time for which readers wait for a holder to come back.
-    fn patience(&self, policy: Policy) -> Duration {
-        let follows_refusal = self.refused_at.is_some_and(|at| self.unheld_since.since(at) < policy.patience);
-        if follows_refusal { policy.ask_after() } else { policy.patience }
+    fn timeout(&self, policy: Policy) -> Duration {
+        let follows_refusal = self.refused_at.is_some_and(|at| self.unheld_since.since(at) < policy.timeout);
+        if follows_refusal { policy.ask_after() } else { policy.timeout }
     }
 
     fn has_changed(&self, now: Moment) -> bool {
@@ -364,7 +364,7 @@ impl Case {
         let reasons = [
             (Reason::Alone, may_read && alone && now >= self.alone_not_before && waits.is_some()),
             (Reason::Asked, may_try && self.asked),
-            (Reason::Readers, may_try && has_waited(self.patience(policy))),
+            (Reason::Readers, may_try && has_waited(self.timeout(policy))),
             (Reason::Turn, may_try && may_ask && has_waited(policy.turn_after())),
             // Costs the origin nothing that would not be read: pieces that come meanwhile are no reason to wait longer.
             (Reason::Early, may_ask && waits.is_some() && self.has_been_unheld(policy.ask_after(), now)),

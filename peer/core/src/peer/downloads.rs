@@ -52,7 +52,7 @@ impl Core {
 
     pub(super) fn watch_downloads(&mut self, id: TaskId) {
         let Some(Task { downloads, last_piece, .. }) = self.tasks.get_mut(&id) else { return };
-        let (now, patience) = (self.now, self.planner.patience_of_downloads());
+        let (now, timeout) = (self.now, self.planner.download_timeout());
         downloads.waits.retain(|reader, NextPart { pieces, lane, began }| {
             if !self.readers.is_waiting(*reader) {
                 return false;
@@ -66,9 +66,9 @@ impl Core {
                 return true;
             }
             let is_nowhere = |piece: &u32| self.planner.is_nowhere(id, *piece);
-            if waited >= patience && (now.since(*last_piece) >= patience || pieces.iter().any(is_nowhere)) {
+            if waited >= timeout && (now.since(*last_piece) >= timeout || pieces.iter().any(is_nowhere)) {
                 downloads.demands_until = now + DEMANDS_FOR;
-            } else if waited < patience * 2 {
+            } else if waited < timeout * 2 {
                 return true;
             }
             self.planner.hurry(id, std::mem::take(pieces), now);

@@ -193,7 +193,7 @@ impl Opening {
             }
             Refusal::Broken(failure) => failure,
             Refusal::Unkept(failure) => {
-                if now.since(*self.unkept_since.get_or_insert(now)) >= self.policy.patience {
+                if now.since(*self.unkept_since.get_or_insert(now)) >= self.policy.timeout {
                     self.unkept.get_or_insert(failure);
                 }
                 return;
@@ -297,8 +297,8 @@ impl Opening {
         let is_seed = self.role == Role::Seed;
         let alone = plan.ingest || (plan.ask.is_empty() && is_seed);
         let next = is_seed && !plan.leased && self.are_gone(plan.before_me(), now);
-        let patience = if plan.leased { self.policy.patience_with_a_lease() } else { self.policy.patience };
-        alone || next || now.since(self.last_sign) >= patience
+        let timeout = if plan.leased { self.policy.lease_timeout() } else { self.policy.timeout };
+        alone || next || now.since(self.last_sign) >= timeout
     }
 
     /// True when this node has no scheduler's plan, and has waited out its patience for seeds that are all unreachable.
@@ -307,7 +307,7 @@ impl Opening {
             |parent: &Parent| self.known(parent).is_some_and(|record| record.unreachable_since.is_some());
         self.role == Role::Node
             && !plan.leased
-            && now.since(self.last_sign) >= self.policy.patience
+            && now.since(self.last_sign) >= self.policy.timeout
             && plan.ask.iter().all(is_unreachable)
     }
 

@@ -86,7 +86,7 @@ impl Core {
         // The wait of an incomplete image never ends, and is older than its readers. They get their own time for a holder to return.
         let goes_on = |id| {
             self.tasks.get(&id).is_some_and(|task| task.owed.is_some())
-                && oldest.get(&id).is_none_or(|since| now.since(*since) < self.policy.patience)
+                && oldest.get(&id).is_none_or(|since| now.since(*since) < self.policy.timeout)
         };
         for (id, failure) in self.cases.given_up(now, goes_on) {
             self.refuse(id, &failure);
@@ -377,8 +377,8 @@ impl Core {
             return self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
         }
         self.read_alone(id);
-        let patience = self.policy.patience;
-        let until = self.agenda().after(id, patience);
+        let timeout = self.policy.timeout;
+        let until = self.agenda().after(id, timeout);
         enter(&mut self.runs, id, Stage::ReadingSpans(until));
     }
 
@@ -414,7 +414,7 @@ impl Core {
     fn is_asked_in_vain(&self, id: TaskId, peer: &Parent) -> bool {
         let Some(link) = self.link_to(peer) else {
             // A parent that was dropped for a long time can agree, but no piece is requested from it.
-            return self.links.is_left_beyond(&peer.address, self.now + self.policy.patience);
+            return self.links.is_left_beyond(&peer.address, self.now + self.policy.timeout);
         };
         let has_waited = self.runs.get(&id).is_some_and(|run| run.reason == Reason::Readers);
         if has_waited && self.directory.is_held_by_somebody(id) && self.planner.has_broken_promise(id, link) {

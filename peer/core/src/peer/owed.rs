@@ -21,15 +21,15 @@ impl Core {
         let (now, policy, is_unheld) = (self.now, self.policy, self.lacks_holders(id, Lane::Background));
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let owed = task.owed.get_or_insert(OwedLayer { since: now, promoted: None, next_renewal: now });
-        let stands = now.since(task.last_piece) >= policy.patience;
-        let is_urgent = (stands && is_unheld) || now.since(owed.since) >= policy.patience * YIELDS_TIMES;
+        let stands = now.since(task.last_piece) >= policy.timeout;
+        let is_urgent = (stands && is_unheld) || now.since(owed.since) >= policy.timeout * YIELDS_TIMES;
         let is_promoted_now = is_urgent && owed.promoted.is_none();
         if is_promoted_now {
             owed.promoted = Some(now);
         }
         let (waits_since, pieces) = (owed.promoted.map(|at| at.max(task.last_piece)), 0..task.len);
         if is_promoted_now || (stands && now >= owed.next_renewal) {
-            owed.next_renewal = now + policy.patience;
+            owed.next_renewal = now + policy.timeout;
             let lane = if waits_since.is_some() { Lane::Preheat } else { Lane::Background };
             self.want(id, lane, pieces.collect());
         }

@@ -124,7 +124,7 @@ impl Parent {
 
     /// True when it has open requests, and has delivered nothing for longer than a reader waits.
     pub fn stalls(&self, now: Moment) -> bool {
-        self.stalls_for(STALL, now) && self.stalls_for(self.patience(), now)
+        self.stalls_for(STALL, now) && self.stalls_for(self.timeout(), now)
     }
 
     /// True when it has open requests, and has delivered nothing for `limit`.
@@ -134,7 +134,7 @@ impl Parent {
     }
 
     /// The time that a reader waits for a piece from this parent.
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         (self.way * 2).clamp(STALL, MOST_STALL)
     }
 

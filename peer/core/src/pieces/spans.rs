@@ -160,7 +160,7 @@ impl SpanState {
         };
         let stalls = waited.min(now.since(self.advanced.0)).checked_sub(self.policy.supplier_stalls());
         if stalls
-            .max(waited.checked_sub(self.policy.patience))
+            .max(waited.checked_sub(self.policy.timeout))
             .is_some_and(|over| over >= self.policy.turn_among_many(self.lot) / 2)
         {
             self.alone.get_or_insert(Lane::Prefetch);

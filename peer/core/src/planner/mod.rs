@@ -39,7 +39,7 @@ use crate::pieces::tasks::{TaskNumber, Tasks, interleave_demands};
 use crate::pieces::turn::Turn;
 use crate::plan::ParentId;
 use crate::policy::{
-    BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, OVERDUE, PREHEAT_PATIENCE, QUIET, STALL_LOOKS, WAKE,
+    BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, OVERDUE, PREHEAT_TIMEOUT, QUIET, STALL_LOOKS, WAKE,
 };
 use crate::{Bits, plan};
 
@@ -330,7 +330,7 @@ impl Planner {
         let plan = |lane| self.plan_lane(lane, now, &mut requests);
         let readers_served = [Lane::Demand, Lane::Prefetch].into_iter().all(plan);
         let undisturbed = readers_served && !self.parents.values().any(Parent::is_urgent);
-        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= PREHEAT_PATIENCE);
+        let starved = self.last_preheat.is_none_or(|at| now.since(at) >= PREHEAT_TIMEOUT);
         if undisturbed || starved {
             let before = requests.len();
             let preheats_served = self.plan_lane(Lane::Preheat, now, &mut requests);
@@ -354,7 +354,7 @@ impl Planner {
         };
         let preheat = match self.queues[Lane::Preheat as usize].is_empty() {
             true => Duration::MAX,
-            false => PREHEAT_PATIENCE,
+            false => PREHEAT_TIMEOUT,
         };
         let alone =
             self.alone_until.filter(|until| *until > now).map_or(Duration::MAX, |until| until.since(now));

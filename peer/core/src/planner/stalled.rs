@@ -40,7 +40,7 @@ impl Planner {
             let parent = self.parents.get(&flight.parent);
             flight.wanted == Lane::Demand
                 && parent
-                    .is_some_and(|parent| parent.stalls(now) && now.since(flight.since) >= parent.patience())
+                    .is_some_and(|parent| parent.stalls(now) && now.since(flight.since) >= parent.timeout())
         };
         let owed = self.in_flight.iter().filter(|(_, flight)| waits(flight));
         let mut owed: Vec<_> = owed.map(|(key, flight)| (*key, flight.parent)).collect();

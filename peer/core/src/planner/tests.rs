@@ -74,7 +74,7 @@ fn a_preheat_ends_however_often_readers_want_something() {
     rig.planner.arrived(TASK, 1, rig.now);
     rig.want(&[20], Lane::Demand);
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![20])]);
-    rig.now += PREHEAT_PATIENCE;
+    rig.now += PREHEAT_TIMEOUT;
     assert_eq!(rig.asked(), [(SEED, Lane::Preheat, vec![2])], "however long one waits");
 }
 
@@ -86,8 +86,8 @@ fn a_preheat_passes_readers_whose_window_is_full_once_in_a_while() {
     rig.planner.arrived(TASK, 0, rig.now);
     rig.want(&[10, 11, 12, 13, 14, 15], Lane::Demand);
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![10, 11, 12, 13])], "the window is full");
-    assert!(rig.planner.next_wake(rig.now) <= PREHEAT_PATIENCE);
-    rig.now += PREHEAT_PATIENCE;
+    assert!(rig.planner.next_wake(rig.now) <= PREHEAT_TIMEOUT);
+    rig.now += PREHEAT_TIMEOUT;
     assert_eq!(rig.asked(), [(SEED, Lane::Preheat, vec![1])]);
 }
 

@@ -33,7 +33,7 @@ impl Planner {
         self.tasks.get_mut(task).into_iter().for_each(|(_, state)| state.streams = Streams::default());
     }
 
-    pub fn patience_of_downloads(&self) -> Duration {
+    pub fn download_timeout(&self) -> Duration {
         slow_after(self.flight_time).max(DOWNLOAD_WAITS)
     }
 

@@ -29,49 +29,49 @@ pub use self::traces::*;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Policy {
     /// A node whose cluster shows no sign of giving what it needs for this long reads the origin itself.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Policy {
     /// The wait for the swarm of a program that downloads through this peer. By default 5 s: huggingface_hub gives up after 10, pip after 15.
-    pub fn patience_of_programs(self) -> Duration {
-        self.patience / 2
+    pub fn program_timeout(self) -> Duration {
+        self.timeout / 2
     }
 
     /// A read of a download of low priority lets all others pass for this long, by default 2 s: its program is not to take the swarm for dead.
     pub fn download_yields(self) -> Duration {
-        self.patience_of_programs() * 2 / 5
+        self.program_timeout() * 2 / 5
     }
 
     /// The same wait for the swarm where a scheduler says who reads, and that is somebody else: it needs the time to notice a holder that hangs.
-    pub fn patience_with_a_lease(self) -> Duration {
-        self.patience * 4
+    pub fn lease_timeout(self) -> Duration {
+        self.timeout * 4
     }
 
     /// A seed that has not been reached for this long is taken for dead by the seed that comes after it.
     pub fn gone_after(self) -> Duration {
-        self.patience / 4
+        self.timeout / 4
     }
 
     /// Readers wait for this long before another peer is asked to read again: who was killed is mostly back by then.
     pub fn ask_after(self) -> Duration {
-        ASK_AFTER.min(self.patience)
+        ASK_AFTER.min(self.timeout)
     }
 
     /// The lease's holder waits for this long before it reads again: a parent that was killed comes back with what it held.
     pub fn turn_after(self) -> Duration {
-        self.ask_after().max(self.patience / 4)
+        self.ask_after().max(self.timeout / 4)
     }
 
     /// Readers wait for this long for a supplier that brings nothing, then their peer complains, and soon reads itself. It costs the origin only what they
     /// touch, so it comes sooner than reading a layer again; and later than a supplier is replaced that has died.
     pub fn supplier_stalls(self) -> Duration {
-        self.patience * 2 / 5
+        self.timeout * 2 / 5
     }
 
     /// The wait after which a node goes back to source itself, although another peer should.
     pub fn alone_after(self) -> Duration {
-        self.patience * 4
+        self.timeout * 4
     }
 
     /// Many come to that at once and would read together, so each has a lot and waits a little longer by it: one in a thousand
@@ -81,17 +81,17 @@ impl Policy {
         let zeros = lot.leading_zeros();
         let fraction = lot.checked_shl(zeros + 1).unwrap_or(0) >> 56;
         let ahead = zeros * 256 + 255 - fraction as u32;
-        self.patience * (DOUBLINGS * 256).saturating_sub(ahead) / (DOUBLINGS * 256)
+        self.timeout * (DOUBLINGS * 256).saturating_sub(ahead) / (DOUBLINGS * 256)
     }
 
     /// The wait for pieces that the disk has lost: they stay wanted afterwards, behind everything else.
     pub fn refetch_within(self) -> Duration {
-        self.patience * 12
+        self.timeout * 12
     }
 
     /// After the first read that did not fill a task.
     pub fn first_pause_after_a_read(self) -> Duration {
-        self.patience.max(ASK_AFTER)
+        self.timeout.max(ASK_AFTER)
     }
 }
 
@@ -116,7 +116,7 @@ impl Default for Limits {
 /// Background waits until no reader has wanted anything for this long.
 pub const QUIET: Duration = Duration::from_secs(2);
 /// A preheat waits while something more urgent is under way, but not longer than this for its next window.
-pub const PREHEAT_PATIENCE: Duration = Duration::from_millis(250);
+pub const PREHEAT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A piece asked for this long ago is asked of somebody else.
 pub const OVERDUE: Duration = Duration::from_secs(5);
 /// A parent that was late this long ago, has not said a word since, and is late again, hangs.

@@ -257,7 +257,7 @@ fn actions(number: u64) -> String {
     let mut run = Run { draws: mix(number), ..Run::default() };
     let role = run.one_of(&[Role::Node, Role::Seed]);
     let (mut core, mut now) =
-        (Core::new("me".into(), role, Policy { patience: Duration::from_secs(2) }), Moment::START);
+        (Core::new("me".into(), role, Policy { timeout: Duration::from_secs(2) }), Moment::START);
     let mut said = String::new();
     for _ in 0..STEPS {
         now += Duration::from_millis(run.one_of(&[0, 0, 0, 1, 20, 400]));

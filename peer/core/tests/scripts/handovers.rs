@@ -101,7 +101,7 @@ fn followers_leave_the_former_holder_without_a_complaint() {
 
 /// Its patience with a lease is 40 s, and its own read was no sign of life of another's.
 #[test]
-fn a_holder_that_hands_over_late_gives_its_heir_all_of_the_patience() {
+fn a_holder_that_hands_over_late_gives_its_heir_all_of_the_timeout() {
     play(
         "seed
         0 ms scheduler names reader me

@@ -18,7 +18,7 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let core = Core::new("me".into(), Role::Node, Policy { patience: Duration::from_secs(10) });
+        let core = Core::new("me".into(), Role::Node, Policy { timeout: Duration::from_secs(10) });
         let mut rig = Self { core, now: Moment::START };
         rig.feed([Event::Session(SessionState::Heard)]);
         rig

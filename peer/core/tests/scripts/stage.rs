@@ -76,7 +76,7 @@ struct Actor {
 
 impl Stage {
     pub fn new(role: Role) -> Self {
-        let core = Core::new("me".into(), role, Policy { patience: Duration::from_secs(10) });
+        let core = Core::new("me".into(), role, Policy { timeout: Duration::from_secs(10) });
         let (now, queue, log, actors, links, here, readers) = Default::default();
         let (plan, origin, awaited) = Default::default();
         let mut stage = Self {

@@ -90,11 +90,11 @@ impl Opener {
     /// any member may sign the index of an import, and a wrong copy on a seed would fail every export.
     pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
         let (mut arrivals, replica) = (self.downloader.arrivals(replica.pack()), Arc::downgrade(replica));
-        let (store, patience) = (self.store.clone(), self.parts.config.origin_fallback_after);
+        let (store, timeout) = (self.store.clone(), self.parts.config.origin_fallback_after);
         let verify = async move {
             while replica.upgrade().is_some_and(|task| !task.readable().is_full()) {
                 // An eviction is not announced.
-                let _ = tokio::time::timeout(patience, arrivals.next(usize::MAX)).await;
+                let _ = tokio::time::timeout(timeout, arrivals.next(usize::MAX)).await;
             }
             let check = move || {
                 let task = replica.upgrade()?;

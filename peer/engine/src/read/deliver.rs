@@ -35,7 +35,7 @@ const WHOLE_FROM_SHARE: u64 = 8;
 pub struct Deliveries {
     files: Arc<Files>,
     forwarder: Arc<Forwarder>,
-    patience: Duration,
+    program_timeout: Duration,
     /// Hosts with a file of which the swarm did not even begin.
     silent: Mutex<Lru<String, Instant, MAX_FAULTS>>,
     /// Files of which a program was sent bytes that turned out not to have their digest: how often, and when last.
@@ -63,9 +63,9 @@ pub struct Located {
 
 impl Deliveries {
     pub fn new(files: Arc<Files>, forwarder: Arc<Forwarder>) -> Arc<Self> {
-        let patience = files.parts.config.policy().patience_of_programs();
+        let program_timeout = files.parts.config.policy().program_timeout();
         let (silent, spoiled, requested) = Default::default();
-        Arc::new(Self { files, forwarder, patience, silent, spoiled, requested })
+        Arc::new(Self { files, forwarder, program_timeout, silent, spoiled, requested })
     }
 
     /// A range of a file whose URL leads to it without a redirect. A whole file whose digest is known ends with an error instead of
@@ -81,7 +81,7 @@ impl Deliveries {
         let mut download = Download {
             all: self.clone(),
             task,
-            delivery: Delivery::new(range, self.patience, clock::now()),
+            delivery: Delivery::new(range, self.program_timeout, clock::now()),
             swarm: stream::pending().boxed(),
             is_alive: self.files.opener.signs_of(task),
             has_begun: false,
@@ -184,9 +184,11 @@ impl Download {
                         "failed to download the file from both other peers and the origin server",
                     ));
                 }
-                Await::Swarm(patience) => {
+                Await::Swarm(program_timeout) => {
                     self.origin = None;
-                    tokio::time::timeout(patience, self.swarm.next()).await.map_or(Stir::Stalled, Stir::Swarm)
+                    tokio::time::timeout(program_timeout, self.swarm.next())
+                        .await
+                        .map_or(Stir::Stalled, Stir::Swarm)
                 }
                 Await::Origin(rest) => {
                     let origin = self.origin.take().unwrap_or_else(|| self.ask_origin(rest));

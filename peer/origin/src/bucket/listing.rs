@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::bucket::transport::StoreTransport;
 use crate::error::OriginError;
-use crate::net::{Patience, retry_after};
+use crate::net::{RetryPolicy, retry_after};
 use crate::read::resume::Retry;
 
 /// The elements that hold a key: in S3 and Cloud Storage, and in Azure.
@@ -83,20 +83,20 @@ pub(crate) async fn request_page(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let (host, throttled) = (request.uri().host().unwrap_or_default(), Mutex::new(None));
-    let attempt = async |patience: &mut Patience| {
-        patience.due().await.begin(host)?;
+    let attempt = async |retry_policy: &mut RetryPolicy| {
+        retry_policy.due().await.begin(host)?;
         let outcome = transport.send(request.clone()).await;
         let Ok(response) = &outcome else { return Ok(outcome) };
         let (status, wait) = (response.status(), retry_after(response.headers()));
         // S3 needs some time to scale a prefix. A store that asks for more time than the listing has fails it at once.
         let until = Instant::now().checked_add(wait.unwrap_or_default());
-        if !matches!(status.as_u16(), 429 | 503) || !until.is_some_and(|until| patience.bears(until)) {
+        if !matches!(status.as_u16(), 429 | 503) || !until.is_some_and(|until| retry_policy.bears(until)) {
             return Ok(outcome);
         }
         *throttled.lock() = outcome.ok();
         Err(OriginError::of_status(host.to_owned(), status, wait))
     };
-    let outcome = transport.0.patience().retry(attempt).await;
+    let outcome = transport.0.retry_policy().retry(attempt).await;
     // The last response has the store's reason.
     let response = outcome.unwrap_or_else(|error| {
         throttled.lock().take().ok_or_else(|| HttpError::new(HttpErrorKind::Unknown, error))

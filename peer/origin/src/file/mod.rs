@@ -163,8 +163,8 @@ impl Origin {
                 Arc::new(FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config))
             }
         };
-        let (patience, of_stranger) = (self.patience(), access.of_stranger);
-        Ok(OfOrigin::Tree(TreeClient { path, url, patience, of_stranger }))
+        let (retry_policy, of_stranger) = (self.retry_policy(), access.of_stranger);
+        Ok(OfOrigin::Tree(TreeClient { path, url, retry_policy, of_stranger }))
     }
 
     fn file_client(&self, url: &str, access: &FileAccess) -> Result<FileClient, OriginError> {

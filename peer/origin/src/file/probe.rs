@@ -52,8 +52,9 @@ impl Origin {
             OfOrigin::Web(client) => client,
             OfOrigin::Tree(client) => return identify_in_tree(client, samples).await,
         };
-        let own =
-            client.patiently(async |client, patience| client.head_if_implemented(patience).await).await?;
+        let own = client
+            .with_retries(async |client, retry_policy| client.head_if_implemented(retry_policy).await)
+            .await?;
         Ok(match own {
             Some(own) if samples == Samples::Unneeded => identify(client, &own).await,
             Some(own) if is_small_and_dated(&own.version()) => {
@@ -73,7 +74,7 @@ impl Origin {
         };
         let client = FileClient { if_paused: Paused::WaitAsProbe, ..client };
         let version = FileVersion { bytes: Some(bytes), ..file.version.clone() };
-        let head = client.first_byte(&mut client.patience()).await;
+        let head = client.first_byte(&mut client.retry_policy()).await;
         head.is_ok_and(|head| head.version().bytes == Some(bytes) && head.confirms(&version, None))
     }
 }
@@ -102,7 +103,7 @@ async fn identify(client: FileClient, own: &FileHead) -> FileIdentity {
     if !headers.is_empty() && own.may_be_public(&headers) {
         let client = FileClient { headers: HeaderMap::new(), if_paused: Paused::WaitAsProbe, ..client };
         // A GET, because some origins answer anybody's HEAD. Not retried: a failure only keeps the file on this node.
-        anonymous = client.first_byte(&mut client.patience()).await.ok();
+        anonymous = client.first_byte(&mut client.retry_policy()).await.ok();
     }
     identity::identify(&headers, own, anonymous.as_ref())
 }

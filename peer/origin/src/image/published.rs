@@ -14,7 +14,7 @@ use serde_json::json;
 use super::documents::Document;
 use crate::error::OriginError;
 use crate::net::redirect::location;
-use crate::net::{Ask, Patience, Payload, Reply};
+use crate::net::{Ask, Payload, Reply, RetryPolicy};
 use crate::origin::Origin;
 use crate::origin::push::Publisher;
 use crate::registry::refusal::refusal;
@@ -114,8 +114,8 @@ impl Publisher<'_> {
     ) -> Result<(), OriginError> {
         let route =
             self.origin.route(&beside.registry, &beside.repository, Capability::Pull).await?.registry_only();
-        let push = async |target: Target<'_>, patience: &mut _| {
-            self.push_once(target, object, &body, patience).await
+        let push = async |target: Target<'_>, retry_policy: &mut _| {
+            self.push_once(target, object, &body, retry_policy).await
         };
         route.run(&beside.repository, push).await
     }
@@ -125,19 +125,19 @@ impl Publisher<'_> {
         target: Target<'_>,
         object: Object<'_>,
         body: &Payload,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<(), OriginError> {
         let (client, mut url) = (&target.endpoint.client, target.endpoint.url(target.repository, object));
         if let Object::Blob(digest) = object {
             let uploads = url.join("uploads/").expect("a relative path");
             let post = Ask { method: Method::POST, ..Ask::get(client, &uploads) };
-            let Reply { headers, host, .. } = self.upload(target, post, BLOB, patience).await?;
+            let Reply { headers, host, .. } = self.upload(target, post, BLOB, retry_policy).await?;
             url = location(&uploads, &headers).map_err(|fault| OriginError::Redirect { host, fault })?;
             url.query_pairs_mut().append_pair("digest", &digest.to_string());
         }
         let media_type = if matches!(object, Object::Blob(_)) { BLOB } else { MANIFEST };
         let put = Ask { method: Method::PUT, body: body.clone(), ..Ask::get(client, &url) };
-        self.upload(target, put, media_type, patience).await.map(drop)
+        self.upload(target, put, media_type, retry_policy).await.map(drop)
     }
 
     /// Sends one request of a push (distribution specification, "Push"). Answers one challenge, which names the right to push.
@@ -146,7 +146,7 @@ impl Publisher<'_> {
         target: Target<'_>,
         ask: Ask<'_>,
         media_type: &'static str,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let (tokens, is_registry) = (&self.origin.fetcher.tokens, target.endpoint.owns(ask.url));
         let (mut authorization, mut may_renew) = (tokens.current(target), is_registry);
@@ -158,15 +158,16 @@ impl Publisher<'_> {
             }
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
             headers.insert(CONTENT_LENGTH, ask.body.bytes().into());
-            let reply = self.origin.fetcher.transport.send(Ask { headers, ..ask.clone() }, patience).await?;
+            let reply =
+                self.origin.fetcher.transport.send(Ask { headers, ..ask.clone() }, retry_policy).await?;
             match Challenge::of(&reply) {
                 _ if reply.status.is_success() => return Ok(reply),
                 Some(challenge) if std::mem::take(&mut may_renew) => {
                     drop(reply);
                     authorization =
-                        Some(tokens.renew(target, &challenge, authorization.as_ref(), patience).await?);
+                        Some(tokens.renew(target, &challenge, authorization.as_ref(), retry_policy).await?);
                 }
-                _ => return Err(refusal(target, reply, patience).await),
+                _ => return Err(refusal(target, reply, retry_policy).await),
             }
         }
     }

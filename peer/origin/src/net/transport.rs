@@ -26,11 +26,11 @@ use crate::net::addresses::{self, Connector};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
 use crate::net::delegate::{Delegate, DelegatedRequest};
 use crate::net::headers::retry_after;
-use crate::net::patience::{Patience, Stopwatch};
 use crate::net::payload::{Payload, StreamedBody};
 use crate::net::proxy::{Proxies, ProxyConnector};
 use crate::net::pulls::PullSlots;
 use crate::net::resets::Resets;
+use crate::net::retry_policy::{RetryPolicy, Stopwatch};
 use crate::net::stats::{Host, Hosts};
 use crate::net::storage::STORAGE_HEADERS;
 
@@ -148,19 +148,19 @@ pub(crate) struct Reply {
 }
 
 impl Transport {
-    pub async fn send(&self, ask: Ask<'_>, patience: &mut Patience) -> Result<Reply, OriginError> {
+    pub async fn send(&self, ask: Ask<'_>, retry_policy: &mut RetryPolicy) -> Result<Reply, OriginError> {
         let name = host_and_port(ask.url);
         let host = self.hosts.get(&name);
-        let place = self.slot(&host, &ask, patience).await?;
+        let place = self.slot(&host, &ask, retry_policy).await?;
         host.requests.fetch_add(1, Ordering::Relaxed);
-        let response = self.head(&host, &ask, patience).await;
+        let response = self.head(&host, &ask, retry_policy).await;
         // A failed TLS handshake has cost the host something.
         let is_unsent = matches!(&response, Ok(Err(error)) if error.is_connect() && !is_tls(error));
-        patience.contact.iter().for_each(|contact| contact.note(!is_unsent));
-        patience.has_sent |= !is_unsent;
+        retry_policy.contact.iter().for_each(|contact| contact.note(!is_unsent));
+        retry_policy.has_sent |= !is_unsent;
         let response = response?.map_err(|error| unreachable_host(&name, error))?;
         let response = response.map(|body| body.map_err(io::Error::other).boxed_unsync());
-        Ok(self.reply(&ask, response, place, patience))
+        Ok(self.reply(&ask, response, place, retry_policy))
     }
 
     /// Has `delegate` make the request. It counts towards this process's limits for the host all the same.
@@ -169,23 +169,23 @@ impl Transport {
         delegate: &Arc<dyn Delegate>,
         request: DelegatedRequest,
         ask: Ask<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let name = host_and_port(ask.url);
         let host = self.hosts.get(&name);
-        let place = self.slot(&host, &ask, patience).await?;
-        let sent = patience
+        let place = self.slot(&host, &ask, retry_policy).await?;
+        let sent = retry_policy
             .run(&name, Wait::Response, self.timeouts.short_response(), delegate.send(request))
             .await?;
-        patience.contact.iter().for_each(|contact| contact.note(sent.is_ok()));
-        patience.has_sent |= sent.is_ok();
+        retry_policy.contact.iter().for_each(|contact| contact.note(sent.is_ok()));
+        retry_policy.has_sent |= sent.is_ok();
         let sent =
             sent.map_err(|why| OriginError::Connect { host: name, source: Arc::new(io::Error::other(why)) })?;
         let mut response = Response::new(StreamBody::new(sent.body.map_ok(Frame::data)).boxed_unsync());
         let status = u16::try_from(sent.status).ok().and_then(|status| StatusCode::from_u16(status).ok());
         *response.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
         *response.headers_mut() = HeaderMap::try_from(&sent.headers).unwrap_or_default();
-        Ok(self.reply(&ask, response, place, patience))
+        Ok(self.reply(&ask, response, place, retry_policy))
     }
 
     fn reply(
@@ -193,18 +193,18 @@ impl Transport {
         ask: &Ask<'_>,
         response: Response<StreamedBody>,
         place: (OwnedSemaphorePermit, Option<BudgetTurn>),
-        patience: &Patience,
+        retry_policy: &RetryPolicy,
     ) -> Reply {
         let (name, (head, incoming), (slot, turn)) = (host_and_port(ask.url), response.into_parts(), place);
         let host = self.hosts.get(&name);
-        self.note_limit(&host, ask, &head, patience);
+        self.note_limit(&host, ask, &head, retry_policy);
         if head.status.is_success() && ask.lane != Lane::Manifests {
             let has_any = STORAGE_HEADERS.iter().any(|name| head.headers.contains_key(*name));
             host.sends_storage_headers.store(has_any, Ordering::Relaxed);
         }
         let idle = match ask.lane {
             Lane::Blob | Lane::File
-                if patience.bulk_expense == Expense::Download && !patience.replaces_silence =>
+                if retry_policy.bulk_expense == Expense::Download && !retry_policy.replaces_silence =>
             {
                 self.timeouts.idle.map_or(Duration::MAX, Duration::from)
             }
@@ -222,13 +222,19 @@ impl Transport {
     }
 
     /// Holds later requests back if the response asks for that.
-    fn note_limit(&self, host: &Host, ask: &Ask<'_>, head: &http::response::Parts, patience: &Patience) {
+    fn note_limit(
+        &self,
+        host: &Host,
+        ask: &Ask<'_>,
+        head: &http::response::Parts,
+        retry_policy: &RetryPolicy,
+    ) {
         let asked = retry_after(&head.headers);
         let pause = match (head.status, asked) {
             _ if ask.if_paused == Paused::WaitAsProbe => return,
             (StatusCode::TOO_MANY_REQUESTS, _) if ask.lane != Lane::Manifests => {
                 host.width.back_off();
-                if let Some(wait) = asked.filter(|wait| patience.bears_reset(*wait)) {
+                if let Some(wait) = asked.filter(|wait| retry_policy.bears_reset(*wait)) {
                     let login = ask.headers.get(AUTHORIZATION);
                     self.resets.note(ask.url, login, Instant::now() + wait);
                     // The quota for anonymous requests says nothing about logins. One login can have several tokens.
@@ -241,7 +247,7 @@ impl Transport {
             (StatusCode::SERVICE_UNAVAILABLE, Some(asked)) => asked,
             _ => return,
         };
-        let pause = pause.min(self.max_retry_after).min(patience.max_retry_after());
+        let pause = pause.min(self.max_retry_after).min(retry_policy.max_retry_after());
         self.pauses.note(ask.url, None, Instant::now() + pause);
     }
 
@@ -249,16 +255,16 @@ impl Transport {
         &self,
         host: &Host,
         ask: &Ask<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
         let limit = match ask.lane {
-            Lane::File if patience.bulk_expense == Expense::Download => {
+            Lane::File if retry_policy.bulk_expense == Expense::Download => {
                 self.timeouts.response.map_or(Duration::MAX, Duration::from)
             }
             _ => self.timeouts.short_response(),
         };
         let (sent, began) = (ask.client.request(self.request(ask)?), Instant::now());
-        let response = patience.run(&host_and_port(ask.url), Wait::Response, limit, sent).await;
+        let response = retry_policy.run(&host_and_port(ask.url), Wait::Response, limit, sent).await;
         if let Ok(Ok(_)) = response {
             host.has_answered.store(true, Ordering::Relaxed);
             if ask.lane == Lane::Bulk {
@@ -294,10 +300,10 @@ impl Transport {
         &self,
         host: &Host,
         ask: &Ask<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<(OwnedSemaphorePermit, Option<BudgetTurn>), OriginError> {
         let (slots, expense) = match ask.lane {
-            Lane::Blob | Lane::File | Lane::Bulk => (&host.bulk, patience.bulk_expense),
+            Lane::Blob | Lane::File | Lane::Bulk => (&host.bulk, retry_policy.bulk_expense),
             Lane::Quick | Lane::Manifests => (&host.quick, Expense::Request),
             Lane::Parts => (&host.parts, Expense::Request),
             Lane::PlainParts(expense) => (&host.plain_parts, expense),
@@ -314,18 +320,18 @@ impl Transport {
             let Some(until) = self.pauses.ahead_of(ask.url, None).max(reset) else { return Ok((slot, turn)) };
             drop((slot, turn));
             if let Some(reset) = reset.filter(|_| ask.if_paused == Paused::Wait)
-                && patience.bears_reset(reset - Instant::now())
+                && retry_policy.bears_reset(reset - Instant::now())
             {
-                patience.wait_for_reset(reset).await;
+                retry_policy.wait_for_reset(reset).await;
                 continue;
             }
             let is_too_far = until > Instant::now() + self.max_retry_after;
-            if ask.if_paused == Paused::Leave || is_too_far || !patience.bears(until) {
+            if ask.if_paused == Paused::Leave || is_too_far || !retry_policy.bears(until) {
                 let retry_after = Some(until.saturating_duration_since(Instant::now()));
                 let detail = Detail::default();
                 return Err(OriginError::RateLimited { host: host.name.clone(), retry_after, detail });
             }
-            patience.rest_until(until).await;
+            retry_policy.rest_until(until).await;
         }
     }
 }
@@ -362,7 +368,7 @@ impl BodyFault {
 
 impl Body {
     /// The next bytes, never empty; none at the end.
-    pub async fn chunk(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
+    pub async fn chunk(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, BodyFault> {
         if let Some(turn) = &self.turn {
             turn.until_paid().await;
         }
@@ -370,13 +376,13 @@ impl Body {
             let left = self.idle.saturating_sub(self.waited);
             let watch = Stopwatch::start(&mut self.waited);
             let frame =
-                patience.run(&self.host.name, Wait::Body, left, self.incoming.get_mut().frame()).await;
+                retry_policy.run(&self.host.name, Wait::Body, left, self.incoming.get_mut().frame()).await;
             drop(watch);
             if matches!(frame, Err(OriginError::Timeout { wait: Wait::Body, .. }))
-                && std::mem::take(&mut patience.replaces_silence)
+                && std::mem::take(&mut retry_policy.replaces_silence)
             {
                 // The next response gets all the time that containerd would give it.
-                patience.arrived();
+                retry_policy.arrived();
             }
             let frame = frame.map_err(BodyFault::Stalled)?;
             self.waited = Duration::ZERO;
@@ -401,22 +407,22 @@ impl Body {
     }
 
     /// Reads a body of up to 4 KiB to its end, so that the connection can be used again.
-    pub async fn drain(self, patience: &mut Patience) {
-        let _ = self.read_document(4096, patience).await;
+    pub async fn drain(self, retry_policy: &mut RetryPolicy) {
+        let _ = self.read_document(4096, retry_policy).await;
     }
 
     /// All of a body. Fails if it is longer than `limit`, or breaks off.
     pub async fn read_document(
         mut self,
         limit: usize,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Vec<u8>, OriginError> {
         let host = self.host.name.clone();
         let expected = self.incoming.get_mut().size_hint().exact().unwrap_or_default();
         let mut whole = Vec::with_capacity(limit.min(expected as usize));
         loop {
             let received = whole.len() as u64;
-            match self.chunk(patience).await {
+            match self.chunk(retry_policy).await {
                 Ok(None) => return Ok(whole),
                 Ok(Some(data)) if whole.len() + data.len() > limit => {
                     return Err(OriginError::TooLong { host, expected: limit as u64 });

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{is_redirect, location};
-use crate::net::{Delegate, DelegatedRequest, DelegatedResponse, Patience, Reply, Want};
+use crate::net::{Delegate, DelegatedRequest, DelegatedResponse, Reply, RetryPolicy, Want};
 use crate::origin::Origin;
 use crate::registry::authorization::MAX_LIFE;
 use crate::registry::endpoints::Endpoint;
@@ -38,7 +38,8 @@ impl Origin {
     /// True when this origin has any login for the repository. The registry is not asked.
     pub async fn has_login(&self, registry: &str, repository: &str) -> bool {
         let Ok(route) = self.route(registry, repository, Capability::Pull).await else { return false };
-        let find = async |target: Target<'_>, _: &mut Patience| self.fetcher.tokens.has_login(target).await;
+        let find =
+            async |target: Target<'_>, _: &mut RetryPolicy| self.fetcher.tokens.has_login(target).await;
         route.registry_only().run(repository, find).await.unwrap_or(false)
     }
 
@@ -125,10 +126,10 @@ impl Origin {
         };
         let ask = ObjectAsk { object, want };
         let route = self.route(&request.registry, &request.repository, object.capability()).await?;
-        let get = async |target: Target<'_>, patience: &mut _| {
-            self.fetcher.get_or_locate(target, ask, patience).await
+        let get = async |target: Target<'_>, retry_policy: &mut _| {
+            self.fetcher.get_or_locate(target, ask, retry_policy).await
         };
-        Ok(passed_on(route.run(&request.repository, get).await?, self.patience()))
+        Ok(passed_on(route.run(&request.repository, get).await?, self.retry_policy()))
     }
 }
 
@@ -138,22 +139,22 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         ask: ObjectAsk<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let returns_redirects = matches!(ask.object, Object::Blob(_));
         let endpoint = Endpoint { returns_redirects, ..target.endpoint.clone() };
         let reply = self
-            .get_authorized(Target { endpoint: &endpoint, repository: target.repository }, ask, patience)
+            .get_authorized(Target { endpoint: &endpoint, repository: target.repository }, ask, retry_policy)
             .await?;
         // The login follows a redirect within the registry's host. An invalid one is left to the other host.
         let next = location(&reply.url, &reply.headers).ok().filter(|url| target.endpoint.owns(url));
         let Some(url) = next.filter(|_| is_redirect(reply.status)) else { return Ok(reply) };
         let first_byte = ObjectAsk { want: Want::Part(ByteRange::new(0, 1)), ..ask };
-        if self.get_at(&url, target, first_byte, patience).await.is_ok() {
+        if self.get_at(&url, target, first_byte, retry_policy).await.is_ok() {
             return Ok(reply);
         }
         drop(reply);
-        self.get_authorized(target, ask, patience).await
+        self.get_authorized(target, ask, retry_policy).await
     }
 }
 
@@ -162,7 +163,7 @@ fn is_reference(name: &str) -> bool {
     !name.starts_with('.') && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
 }
 
-fn passed_on(reply: Reply, patience: Patience) -> DelegatedResponse {
+fn passed_on(reply: Reply, retry_policy: RetryPolicy) -> DelegatedResponse {
     let header = |name: &str| Some((name.to_owned(), reply.headers.get(name)?.to_str().ok()?.to_owned()));
     let mut headers: HashMap<_, _> = PASSED_HEADERS.into_iter().filter_map(header).collect();
     // A relative URL may be that of a mirror.
@@ -173,13 +174,13 @@ fn passed_on(reply: Reply, patience: Patience) -> DelegatedResponse {
     if is_redirect(reply.status) {
         return DelegatedResponse::bare(status, headers);
     }
-    let body = stream::try_unfold((reply.body, patience), |(mut body, mut patience)| async move {
+    let body = stream::try_unfold((reply.body, retry_policy), |(mut body, mut retry_policy)| async move {
         let part = body
-            .chunk(&mut patience)
+            .chunk(&mut retry_policy)
             .await
             .map_err(|_| io::Error::other("the registry's response broke off"))?;
-        patience.arrived();
-        Ok::<_, io::Error>(part.map(|part| (part, (body, patience))))
+        retry_policy.arrived();
+        Ok::<_, io::Error>(part.map(|part| (part, (body, retry_policy))))
     });
     DelegatedResponse { status, headers, body: body.boxed() }
 }

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 
 use crate::error::{CredentialError, OriginError};
-use crate::net::{Ask, Patience};
+use crate::net::{Ask, RetryPolicy};
 use crate::origin::Origin;
 use crate::registry::credentials::Login;
 use crate::registry::refusal::refusal;
@@ -31,9 +31,10 @@ impl Origin {
     ) -> bool {
         let candidate = self.logged_in(registry, login.clone()).hurried();
         let Ok(route) = candidate.route(registry, repository, Capability::Pull).await else { return false };
-        let check = async |target: Target<'_>, patience: &mut _| {
+        let check = async |target: Target<'_>, retry_policy: &mut _| {
             let _turn = self.fetcher.tokens.turn(target).lock_owned().await;
-            let checked = candidate.fetcher.check_login(target, Object::Manifest(version), patience).await;
+            let checked =
+                candidate.fetcher.check_login(target, Object::Manifest(version), retry_policy).await;
             checked.map(|()| self.log_in(registry, repository, login.clone()))
         };
         route.registry_only().run(repository, check).await.is_ok()
@@ -50,8 +51,8 @@ impl Origin {
         version: &str,
     ) -> Result<(), OriginError> {
         let route = self.route(registry, repository, Capability::Pull).await?;
-        let check = async |target: Target<'_>, patience: &mut _| {
-            self.fetcher.check_login(target, Object::Manifest(version), patience).await
+        let check = async |target: Target<'_>, retry_policy: &mut _| {
+            self.fetcher.check_login(target, Object::Manifest(version), retry_policy).await
         };
         route.run(repository, check).await
     }
@@ -64,28 +65,35 @@ impl Origin {
         // A route needs a valid repository name, which is not sent for `/v2/`.
         let repository = manifest.map_or("none", |(repository, _)| repository);
         let route = self.route(registry, repository, Capability::Pull).await?.registry_only();
-        let check = async |target: Target<'_>, patience: &mut _| match manifest {
-            Some((_, version)) => self.fetcher.check_login(target, Object::Manifest(version), patience).await,
-            None => self.request_root(target, patience).await,
+        let check = async |target: Target<'_>, retry_policy: &mut _| match manifest {
+            Some((_, version)) => {
+                self.fetcher.check_login(target, Object::Manifest(version), retry_policy).await
+            }
+            None => self.request_root(target, retry_policy).await,
         };
         route.run(repository, check).await
     }
 
-    async fn request_root(&self, target: Target<'_>, patience: &mut Patience) -> Result<(), OriginError> {
+    async fn request_root(
+        &self,
+        target: Target<'_>,
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<(), OriginError> {
         let (client, url) = (&target.endpoint.client, target.endpoint.url_below("", None));
-        let mut reply = self.fetcher.transport.send(Ask::get(client, &url), patience).await?;
+        let mut reply = self.fetcher.transport.send(Ask::get(client, &url), retry_policy).await?;
         if let Some(mut challenge) = Challenge::of(&reply) {
-            reply.body.drain(patience).await;
+            reply.body.drain(retry_policy).await;
             if let Challenge::Bearer(bearer) = &mut challenge {
                 bearer.scope.get_or_insert_default();
             }
-            let authorization = self.fetcher.tokens.renew(target, &challenge, None, patience).await?;
+            let authorization = self.fetcher.tokens.renew(target, &challenge, None, retry_policy).await?;
             let headers = HeaderMap::from_iter([(AUTHORIZATION, authorization.header)]);
-            reply = self.fetcher.transport.send(Ask { headers, ..Ask::get(client, &url) }, patience).await?;
+            reply =
+                self.fetcher.transport.send(Ask { headers, ..Ask::get(client, &url) }, retry_policy).await?;
         }
         if reply.status.is_success() {
             return Ok(());
         }
-        Err(refusal(target, reply, patience).await)
+        Err(refusal(target, reply, retry_policy).await)
     }
 }

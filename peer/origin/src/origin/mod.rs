@@ -19,7 +19,7 @@ use d7y_types::{Expense, LayerRef, Sha256Digest};
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::error::OriginError;
 use crate::net::addresses::Reach;
-use crate::net::{BudgetTurns, Contact, Delegate, HostStats, Hosts, Patience, Proxies, Transport, Want};
+use crate::net::{BudgetTurns, Contact, Delegate, HostStats, Hosts, Proxies, RetryPolicy, Transport, Want};
 use crate::registry::authorization::MAX_LIFE;
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
@@ -51,7 +51,7 @@ pub struct Origin {
     pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
     /// Registries, too, are asked by the clients of `strangers`.
     pub(crate) is_for_strangers: bool,
-    /// Of blobs, as in `Patience`.
+    /// Of blobs, as in `RetryPolicy`.
     pub(crate) bulk_expense: Expense,
     pub(crate) caller_retries: bool,
     pub(crate) contact: Option<Contact>,
@@ -267,7 +267,9 @@ impl Origin {
     pub async fn probe(&self, layer: &LayerRef) -> Result<(), OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         let ask = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Head };
-        let head = async |target: Target<'_>, patience: &mut _| self.fetcher.get(target, ask, patience).await;
+        let head = async |target: Target<'_>, retry_policy: &mut _| {
+            self.fetcher.get(target, ask, retry_policy).await
+        };
         route.run(&layer.repository, head).await.map(drop)
     }
 
@@ -290,8 +292,8 @@ impl Origin {
     /// Gets a token with the login of [`Self::log_in`] before a read needs it. That read reports any failure, so this does not retry.
     pub async fn prepare_login(&self, registry: &str, repository: &str, version: &str) {
         let Ok(route) = self.route(registry, repository, Capability::Pull).await else { return };
-        let prepare = async |target: Target<'_>, patience: &mut _| {
-            let _ = self.fetcher.prepare_pull_login(target, Object::Manifest(version), patience).await;
+        let prepare = async |target: Target<'_>, retry_policy: &mut _| {
+            let _ = self.fetcher.prepare_pull_login(target, Object::Manifest(version), retry_policy).await;
             Ok(())
         };
         let _ = route.run(repository, prepare).await;
@@ -329,7 +331,11 @@ impl Origin {
         object: Object<'_>,
     ) -> Result<PullAccess, OriginError> {
         let route = self.route(registry, repository, Capability::Pull).await?.registry_only();
-        route.run(repository, async |at, patience| self.fetcher.pull_access(at, object, patience).await).await
+        route
+            .run(repository, async |at, retry_policy| {
+                self.fetcher.pull_access(at, object, retry_policy).await
+            })
+            .await
     }
 
     /// Takes a token for one repository that somebody else obtained. It goes to this registry only, before what this
@@ -363,9 +369,10 @@ impl Origin {
     ) -> Result<Vec<u8>, OriginError> {
         let object = Object::Manifest(name);
         let route = self.route(registry, repository, object.capability()).await?;
-        let read = async |target: Target<'_>, patience: &mut _| {
-            let reply = self.fetcher.get(target, ObjectAsk { object, want: Want::From(0) }, patience).await?;
-            reply.body.read_document(MAX_DOCUMENT_BYTES, patience).await
+        let read = async |target: Target<'_>, retry_policy: &mut _| {
+            let reply =
+                self.fetcher.get(target, ObjectAsk { object, want: Want::From(0) }, retry_policy).await?;
+            reply.body.read_document(MAX_DOCUMENT_BYTES, retry_policy).await
         };
         route.run(repository, read).await
     }
@@ -375,8 +382,8 @@ impl Origin {
         self.fetcher.transport.hosts.stats()
     }
 
-    pub(crate) fn patience(&self) -> Patience {
-        Patience::new(self.retry.clone(), self.config.timeouts.no_progress.get())
+    pub(crate) fn retry_policy(&self) -> RetryPolicy {
+        RetryPolicy::new(self.retry.clone(), self.config.timeouts.no_progress.get())
     }
 
     /// The hosts to ask for a request that needs this capability. The registry itself always counts as having it.
@@ -390,20 +397,20 @@ impl Origin {
         let access = FileAccess { of_stranger: self.is_for_strangers, ..FileAccess::default() };
         let registries = self.registries_for(&access)?;
         registries.certs.refresh().await;
-        let mut patience = self.patience();
-        (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
-        patience.contact = self.contact.clone();
+        let mut retry_policy = self.retry_policy();
+        (retry_policy.bulk_expense, retry_policy.caller_retries) = (self.bulk_expense, self.caller_retries);
+        retry_policy.contact = self.contact.clone();
         let mut endpoints = registries.endpoints(registry)?;
         let itself = endpoints.pop();
         if let (Some(delegate), Some(itself)) = (&self.delegate, &itself) {
-            return Ok(Route::new(vec![itself.through(delegate.clone())], None, patience));
+            return Ok(Route::new(vec![itself.through(delegate.clone())], None, retry_policy));
         }
         endpoints.retain(|mirror| !mirror.lacks.contains(&capability));
         endpoints.extend(itself);
         // Who has answered at a port is there, though not at this moment.
         let answers = |endpoint: &Endpoint| self.fetcher.transport.hosts.has_answered(&endpoint.name);
         let elsewhere = registries.elsewhere(registry).filter(|_| !endpoints.last().is_some_and(answers));
-        Ok(Route::new(endpoints, elsewhere, patience))
+        Ok(Route::new(endpoints, elsewhere, retry_policy))
     }
 }
 

@@ -4,7 +4,7 @@ use d7y_types::{ByteRange, LayerRef};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Patience, Reply, Want, content_range};
+use crate::net::{Reply, RetryPolicy, Want, content_range};
 use crate::origin::Origin;
 use crate::registry::{Capability, Object, ObjectAsk, Target};
 
@@ -58,10 +58,10 @@ impl Origin {
         part: ByteRange,
     ) -> Result<BlobPart, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        let read = async |target: Target<'_>, patience: &mut _| {
+        let read = async |target: Target<'_>, retry_policy: &mut _| {
             let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(part) };
             let asked = &target.endpoint.url(target.repository, blob.object);
-            let reply = self.request_part(purpose, target, blob, patience).await?;
+            let reply = self.request_part(purpose, target, blob, retry_policy).await?;
             let given = content_range(&reply.headers)
                 .filter(|range| purpose != PartUse::SizedSample || range.total == Some(layer.size))
                 .map(|range| (range.first, range.last));
@@ -74,7 +74,7 @@ impl Origin {
             if is_from_storage && reply.url != *asked {
                 self.fetcher.locations.note_redirect(asked.clone(), &reply.url);
             }
-            let bytes = reply.body.read_document(part.length as usize, patience).await?;
+            let bytes = reply.body.read_document(part.length as usize, retry_policy).await?;
             Ok(BlobPart { bytes, is_from_storage })
         };
         route.run(&layer.repository, read).await
@@ -85,11 +85,11 @@ impl Origin {
         purpose: PartUse,
         target: Target<'_>,
         blob: ObjectAsk<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let (fetcher, asked) = (&self.fetcher, target.endpoint.url(target.repository, blob.object));
         if let Some(url) = fetcher.locations.get(&asked).filter(|_| purpose == PartUse::Data) {
-            match fetcher.get_at(&url, target, blob, patience).await {
+            match fetcher.get_at(&url, target, blob, retry_policy).await {
                 Ok(reply) => {
                     fetcher.locations.note_success(asked, url);
                     return Ok(reply);
@@ -105,8 +105,8 @@ impl Origin {
             }
         }
         if purpose == PartUse::SizedSample {
-            fetcher.tokens.log_in_early(target, patience).await;
+            fetcher.tokens.log_in_early(target, retry_policy).await;
         }
-        fetcher.get(target, blob, patience).await
+        fetcher.get(target, blob, retry_policy).await
     }
 }

@@ -6,7 +6,7 @@ use http::{HeaderMap, StatusCode};
 
 use crate::config::RetryConfig;
 use crate::error::OriginError;
-use crate::net::{Patience, Reply, Want};
+use crate::net::{Reply, RetryPolicy, Want};
 use crate::origin::Origin;
 use crate::read::resume::Retry;
 use crate::registry::credentials::Login;
@@ -51,9 +51,9 @@ impl Origin {
     ) -> Result<PassedOn, OriginError> {
         let mut route = self.route(registry, repository, Object::Passed(question).capability()).await?;
         let attempt = async |route: &mut Route| {
-            let (endpoint, patience) = route.next().await?;
+            let (endpoint, retry_policy) = route.next().await?;
             let host = endpoint.name.clone();
-            match self.fetcher.pass_on(Target { endpoint, repository }, question, patience).await {
+            match self.fetcher.pass_on(Target { endpoint, repository }, question, retry_policy).await {
                 // It says nothing of the registry.
                 Ok(PassedOn { status, .. }) if status.is_server_error() && route.is_at_mirror() => {
                     Err(OriginError::of_status(host, status, None))
@@ -70,21 +70,24 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         question: &PassthroughRequest,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<PassedOn, OriginError> {
         let want = if question.head { Want::Head } else { Want::From(0) };
         let ask = ObjectAsk { object: Object::Passed(question), want };
         let known = self.tokens.current(target);
-        let mut reply = self.follow(target, ask, known.as_ref(), patience).await?;
+        let mut reply = self.follow(target, ask, known.as_ref(), retry_policy).await?;
         // Where the client cannot get in it hears how the registry lets people in.
         if let Some(challenge) = Challenge::of(&reply)
-            && let Ok(renewed) = self.tokens.renew(target, &challenge, known.as_ref(), patience).await
+            && let Ok(renewed) = self.tokens.renew(target, &challenge, known.as_ref(), retry_policy).await
         {
-            reply = self.follow(target, ask, Some(&renewed), patience).await?;
+            reply = self.follow(target, ask, Some(&renewed), retry_policy).await?;
         }
         let Reply { status, headers, body, .. } = reply;
-        let body =
-            if question.head { Vec::new() } else { body.read_document(MAX_ANSWER_BYTES, patience).await? };
+        let body = if question.head {
+            Vec::new()
+        } else {
+            body.read_document(MAX_ANSWER_BYTES, retry_policy).await?
+        };
         Ok(PassedOn { status, headers, body })
     }
 }

@@ -104,7 +104,7 @@ impl Diagnosis<'_> {
     pub async fn ping(&self, place: &Place) -> Result<Pong, OriginError> {
         let headers = place.endpoint.headers.clone();
         let ask = Ask { if_paused: Paused::Leave, headers, ..Ask::get(&place.endpoint.client, &place.url) };
-        let reply = self.origin.fetcher.transport.send(ask, &mut self.origin.patience()).await?;
+        let reply = self.origin.fetcher.transport.send(ask, &mut self.origin.retry_policy()).await?;
         let date = reply.headers.get(DATE).and_then(|date| date.to_str().ok()).map(str::to_owned);
         Ok(Pong { status: reply.status, date })
     }

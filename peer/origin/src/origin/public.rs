@@ -64,7 +64,9 @@ impl Origin {
     pub async fn gives_first_byte(&self, blob: &LayerRef) -> Result<bool, OriginError> {
         let route = self.route(&blob.registry, &blob.repository, Capability::Pull).await?;
         let ask = ObjectAsk { object: Object::Blob(blob.digest), want: Want::Part(ByteRange::new(0, 1)) };
-        let get = async |target: Target<'_>, patience: &mut _| self.fetcher.get(target, ask, patience).await;
+        let get = async |target: Target<'_>, retry_policy: &mut _| {
+            self.fetcher.get(target, ask, retry_policy).await
+        };
         let reply = route.run(&blob.repository, get).await?;
         let bytes = match reply.status {
             StatusCode::PARTIAL_CONTENT => content_range(&reply.headers).and_then(|range| range.total),

@@ -16,7 +16,7 @@ use url::{Position, Url};
 
 use crate::error::{OriginError, Wait};
 use crate::net::redirect::location;
-use crate::net::{Ask, Patience, StreamedBody, read_bounded, unreachable_host};
+use crate::net::{Ask, RetryPolicy, StreamedBody, read_bounded, unreachable_host};
 use crate::origin::Origin;
 use crate::origin::passing::PassedOn;
 use crate::registry::challenge::{Bearer, Challenge};
@@ -71,7 +71,7 @@ impl Publisher<'_> {
         push: Push,
     ) -> Result<Pushed, OriginError> {
         let mut route = self.origin.route(registry, repository, Capability::Resolve).await?.registry_only();
-        let (endpoint, patience) = route.next().await?;
+        let (endpoint, retry_policy) = route.next().await?;
         // For a read a name without a port may mean any port that is configured.
         if let Some(port) = endpoint.base.port()
             && endpoint.name.eq_ignore_ascii_case(&format!("{registry}:{port}"))
@@ -82,7 +82,7 @@ impl Publisher<'_> {
         let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         if let Some(login @ Login::Password { .. }) = shown.map(Login::shown) {
             let scope = scope(&method, repository, mounts_from.as_deref());
-            let token = self.push_token(Target { endpoint, repository }, login, scope, patience).await?;
+            let token = self.push_token(Target { endpoint, repository }, login, scope, retry_policy).await?;
             if let Some(token) = token {
                 headers.insert(AUTHORIZATION, token);
             }
@@ -116,15 +116,15 @@ impl Publisher<'_> {
         target: Target<'_>,
         login: Login,
         scope: String,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Option<HeaderValue>, OriginError> {
         let (client, url) = (&target.endpoint.client, &target.endpoint.url_below("", None));
-        let reply = self.origin.fetcher.transport.send(Ask::get(client, url), patience).await?;
-        let _ = reply.body.read_document(MAX_ANSWER_BYTES, patience).await;
+        let reply = self.origin.fetcher.transport.send(Ask::get(client, url), retry_policy).await?;
+        let _ = reply.body.read_document(MAX_ANSWER_BYTES, retry_policy).await;
         let Some(Challenge::Bearer(bearer)) = Challenge::choose(&reply.headers) else { return Ok(None) };
         let challenge = Challenge::Bearer(Bearer { scope: Some(scope), ..bearer });
         let tokens = self.origin.fetcher.tokens.for_visitor(&target.endpoint.name, Some(login));
-        match tokens.renew(target, &challenge, None, patience).await {
+        match tokens.renew(target, &challenge, None, retry_policy).await {
             Ok(token) => Ok(Some(token.header)),
             Err(OriginError::Unauthorized { .. }) => Ok(None),
             Err(error) => Err(error),

@@ -55,12 +55,12 @@ impl RangedBlob {
     pub async fn location(origin: &Origin, layer: &LayerRef) -> Result<Option<String>, OriginError> {
         let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         let ask = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(ByteRange::new(0, 1)) };
-        let locate = async |target: Target<'_>, patience: &mut _| {
-            let url = origin.fetcher.get(target, ask, patience).await?.url;
+        let locate = async |target: Target<'_>, retry_policy: &mut _| {
+            let url = origin.fetcher.get(target, ask, retry_policy).await?.url;
             // The login has followed a redirect within the registry's host, and may be needed there.
             let is_open = !target.endpoint.owns(&url)
                 || (url != target.endpoint.url(target.repository, ask.object)
-                    && origin.fetcher.get_at(&url, target, ask, patience).await.is_ok());
+                    && origin.fetcher.get_at(&url, target, ask, retry_policy).await.is_ok());
             Ok(is_open.then(|| url.into()))
         };
         route.run(&layer.repository, locate).await

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use flate2::write::GzDecoder;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, BodyFault, Patience};
+use crate::net::{Body, BodyFault, RetryPolicy};
 
 /// The body of a response, decoded if there is a `coding`.
 pub(crate) struct DecodedBody {
@@ -43,9 +43,9 @@ impl Gunzip {
 
 impl DecodedBody {
     /// The next bytes after those to skip, never empty; none at the end.
-    pub async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
-        while let Some(mut bytes) = self.chunk(patience).await? {
-            patience.arrived();
+    pub async fn next(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, BodyFault> {
+        while let Some(mut bytes) = self.chunk(retry_policy).await? {
+            retry_policy.arrived();
             let skipped = self.skip.min(bytes.len() as u64);
             self.skip -= skipped;
             bytes.advance(skipped as usize);
@@ -57,11 +57,11 @@ impl DecodedBody {
     }
 
     /// As [`Body::chunk`], but decoded. The bytes may then be empty.
-    pub async fn chunk(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
-        let Some(coding) = self.coding.as_deref_mut() else { return self.raw.chunk(patience).await };
+    pub async fn chunk(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, BodyFault> {
+        let Some(coding) = self.coding.as_deref_mut() else { return self.raw.chunk(retry_policy).await };
         if coding.input.is_empty() {
             let lost = |error: io::Error| BodyFault::Lost(Arc::new(error));
-            match self.raw.chunk(patience).await? {
+            match self.raw.chunk(retry_policy).await? {
                 Some(input) => coding.input = input,
                 None => return coding.decoder.try_finish().map(|()| None).map_err(lost),
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::OriginError;
-use crate::net::Patience;
+use crate::net::RetryPolicy;
 
 /// Decides whether, when and where a failed attempt is repeated.
 pub(crate) trait Retry {
@@ -24,7 +24,7 @@ pub(crate) trait Retry {
 }
 
 /// The policy for a file, which has only one host.
-impl Retry for Patience {
+impl Retry for RetryPolicy {
     fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
         self.back_off(error).map_err(OriginError::for_file)
     }

@@ -72,7 +72,7 @@ impl BlobStream {
         mut route: Route,
         start: Start,
     ) -> Result<Self, OriginError> {
-        (route.patience.is_blob_stream, route.patience.replaces_silence) = (true, true);
+        (route.retry_policy.is_blob_stream, route.retry_policy.replaces_silence) = (true, true);
         let (position, size) = (start.offset, layer.size);
         if position > size {
             return Err(OriginError::BeyondEnd { offset: position, size });
@@ -118,7 +118,7 @@ impl Retry for BlobRead {
         // A refusal is final where the registry is not asked for a new URL.
         match self.direct_url() {
             Some(_) if !error.is_outage() => Err(error),
-            Some(_) => self.route.patience.back_off(error),
+            Some(_) => self.route.retry_policy.back_off(error),
             None => self.route.after(error),
         }
     }
@@ -152,15 +152,15 @@ impl Protocol for BlobRead {
 
     async fn read(&mut self, connection: &mut BlobBody) -> Result<Option<Bytes>, OriginError> {
         let BlobBody { body, end } = connection;
-        let patience = &mut self.route.patience;
+        let retry_policy = &mut self.route.retry_policy;
         let (expected, received) = (self.end, self.position);
         if received == expected {
             // The connection can be used again once the body has ended.
-            let _ = body.chunk(patience).await;
+            let _ = body.chunk(retry_policy).await;
             return Ok(None);
         }
         let host = body.raw.host.name.clone();
-        let next = body.next(patience).await.map_err(|fault| fault.at(&host, received, expected))?;
+        let next = body.next(retry_policy).await.map_err(|fault| fault.at(&host, received, expected))?;
         let Some(mut bytes) = next else {
             return Err(OriginError::Truncated { host, received, expected, source: None });
         };
@@ -171,7 +171,7 @@ impl Protocol for BlobRead {
         // What comes after the blob is no part of it; whether the blob is the right one its digest tells.
         bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         self.position += bytes.len() as u64;
-        patience.advanced(bytes.len() as u64);
+        retry_policy.advanced(bytes.len() as u64);
         if self.position == expected {
             body.raw.shorten_idle(END_WAIT);
         }
@@ -187,7 +187,7 @@ impl BlobRead {
 
     async fn request(&mut self, may_use_range: bool) -> Result<Reply, OriginError> {
         let direct = self.direct_url().cloned();
-        let (endpoint, patience) = self.route.next().await?;
+        let (endpoint, retry_policy) = self.route.next().await?;
         let target = Target { endpoint, repository: &self.layer.repository };
         let object = Object::Blob(self.layer.digest);
         let asked = &endpoint.url(target.repository, object);
@@ -211,10 +211,10 @@ impl BlobRead {
         let reply = match &direct {
             Some(url) if self.start.lent_url.is_some() => {
                 let endpoint = &endpoint.for_lent_url(url)?;
-                self.fetcher.get_at(url, Target { endpoint, ..target }, blob, patience).await?
+                self.fetcher.get_at(url, Target { endpoint, ..target }, blob, retry_policy).await?
             }
-            Some(url) => self.fetcher.get_at(url, target, blob, patience).await?,
-            None => self.fetcher.get(target, blob, patience).await?,
+            Some(url) => self.fetcher.get_at(url, target, blob, retry_policy).await?,
+            None => self.fetcher.get(target, blob, retry_policy).await?,
         };
         if self.fork.is_none() {
             let is_forced = transport.configured_class(asked, &reply.url).unwrap_or(is_forced);
@@ -301,7 +301,7 @@ impl Response for BlobStream {
         let read = &self.0.protocol;
         let mut route = if kind == Fork::Rest { read.route.fork() } else { read.route.fork_here() };
         if kind == Fork::Range {
-            route.patience = route.patience.for_range();
+            route.retry_policy = route.retry_policy.for_range();
         }
         Self(Resumed::new(BlobRead {
             fetcher: read.fetcher.clone(),

@@ -10,7 +10,9 @@ use url::Url;
 
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
-use crate::net::{Ask, DelegatedRequest, Delegates, Lane, Patience, Reply, Transport, Want, host_and_port};
+use crate::net::{
+    Ask, DelegatedRequest, Delegates, Lane, Reply, RetryPolicy, Transport, Want, host_and_port,
+};
 use crate::registry::authorization::{Authorization, sensitive};
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
@@ -89,16 +91,16 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         object: ObjectAsk<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let lacks_login = self.delegates.newest(&target.endpoint.name, target.repository).is_some()
             && self.tokens.logged_in.has(target.repository)
             && self.tokens.current(target).is_none()
             && !self.tokens.has_login(target).await.unwrap_or(false);
-        if lacks_login && let Some(reply) = self.get_delegated(target, object, patience).boxed().await {
+        if lacks_login && let Some(reply) = self.get_delegated(target, object, retry_policy).boxed().await {
             return reply;
         }
-        let error = match self.get_authorized(target, object, patience).await {
+        let error = match self.get_authorized(target, object, retry_policy).await {
             Err(
                 error @ (OriginError::Unauthorized { .. }
                 | OriginError::Credentials { .. }
@@ -106,7 +108,7 @@ impl Fetcher {
             ) => error,
             reply => return reply,
         };
-        let delegated = self.get_delegated(target, object, patience).boxed().await;
+        let delegated = self.get_delegated(target, object, retry_policy).boxed().await;
         delegated.unwrap_or_else(|| Err(self.tokens.explain(target, error)))
     }
 
@@ -115,7 +117,7 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         ask: ObjectAsk<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Option<Result<Reply, OriginError>> {
         loop {
             let delegate = self.delegates.newest(&target.endpoint.name, target.repository)?;
@@ -123,8 +125,8 @@ impl Fetcher {
             self.tokens.logged_in.note(target.repository);
             let endpoint = target.endpoint.through(delegate.clone());
             let target = Target { endpoint: &endpoint, repository: target.repository };
-            let reply = match self.follow(target, ask, None, patience).await {
-                Ok(reply) => accept(target, reply, ask, patience).await,
+            let reply = match self.follow(target, ask, None, retry_policy).await {
+                Ok(reply) => accept(target, reply, ask, retry_policy).await,
                 Err(error) => Err(error),
             };
             if !matches!((&reply, ask.object), (Err(OriginError::Unauthorized { .. }), Object::Blob(_))) {
@@ -140,14 +142,14 @@ impl Fetcher {
         url: &Url,
         target: Target<'_>,
         object: ObjectAsk<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let mut headers = object.want.headers();
         headers
             .extend(referer(&target.endpoint.url(target.repository, object.object)).map(|it| (REFERER, it)));
         let (speaker, lane, method) = (Speaker::Storage, object.lane(true), object.want.method());
         let ask = Ask { speaker, lane, method, headers, ..Ask::get(&target.endpoint.client, url) };
-        accept(target, self.transport.send(ask, patience).await?, object, patience).await
+        accept(target, self.transport.send(ask, retry_policy).await?, object, retry_policy).await
     }
 
     /// As [`Self::get`], with only the logins and tokens of this process.
@@ -155,7 +157,7 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         object: ObjectAsk<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         // Whole blobs do not wait for each other: a pull-through cache can take long to answer the first one.
         let mut permit = match object.want {
@@ -170,7 +172,7 @@ impl Fetcher {
             may_be_hidden.then(|| self.tokens.resume_pull_login(target))?
         };
         let known = self.tokens.current(target);
-        let first = self.follow(target, object, known.as_ref(), patience).await?;
+        let first = self.follow(target, object, known.as_ref(), retry_policy).await?;
         let challenge = match (first.speaker, first.status, &known) {
             // Registries such as ECR answer 403 to credentials that have expired.
             (Speaker::Registry, StatusCode::FORBIDDEN, Some(sent)) => {
@@ -182,17 +184,17 @@ impl Fetcher {
             self.tokens.note_open(target, challenge.is_none());
         }
         let Some(challenge) = challenge else {
-            return accept(target, first, object, patience).await;
+            return accept(target, first, object, retry_policy).await;
         };
-        first.body.drain(patience).await;
+        first.body.drain(retry_policy).await;
         self.tokens.note_challenge(target, &challenge);
         let mut rejected = known;
         loop {
-            let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;
+            let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), retry_policy).await?;
             drop(permit.take());
-            let second = self.follow(target, object, Some(&renewed), patience).await?;
+            let second = self.follow(target, object, Some(&renewed), retry_policy).await?;
             let is_hidden = challenge_if_hidden(&second, Some(&renewed)).is_some();
-            let outcome = accept(target, second, object, patience).await;
+            let outcome = accept(target, second, object, retry_policy).await;
             match &outcome {
                 Err(_) if is_hidden => {}
                 // What others gave us does not open it; what is ours may.
@@ -219,16 +221,16 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         object: Object<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<(), OriginError> {
         if !self.tokens.uses_pull_login(target) || self.tokens.current(target).is_some() {
             return Ok(());
         }
-        let reply = self.follow(target, ObjectAsk { object, want: Want::Head }, None, patience).await?;
+        let reply = self.follow(target, ObjectAsk { object, want: Want::Head }, None, retry_policy).await?;
         let Some(challenge) = Challenge::of(&reply) else { return Ok(()) };
-        reply.body.drain(patience).await;
+        reply.body.drain(retry_policy).await;
         self.tokens.note_challenge(target, &challenge);
-        self.tokens.renew(target, &challenge, None, patience).await.map(drop)
+        self.tokens.renew(target, &challenge, None, retry_policy).await.map(drop)
     }
 
     /// Fails unless the registry gives the object to this fetcher's login.
@@ -236,11 +238,13 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         object: Object<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<(), OriginError> {
-        let Some(challenge) = self.check_access(target, object, None, patience).await? else { return Ok(()) };
-        let authorization = self.tokens.renew(target, &challenge, None, patience).await?;
-        self.check_access(target, object, Some(&authorization), patience).await.map(drop)
+        let Some(challenge) = self.check_access(target, object, None, retry_policy).await? else {
+            return Ok(());
+        };
+        let authorization = self.tokens.renew(target, &challenge, None, retry_policy).await?;
+        self.check_access(target, object, Some(&authorization), retry_policy).await.map(drop)
     }
 
     /// The access that others need to read this repository, tried on one of its objects.
@@ -248,7 +252,7 @@ impl Fetcher {
         &self,
         target: Target<'_>,
         object: Object<'_>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<PullAccess, OriginError> {
         // A token from a client of the mirror or from another process comes before this peer's login.
         let brought = self.tokens.granted_token(target);
@@ -262,14 +266,14 @@ impl Fetcher {
         if !self.tokens.has_login(target).await? {
             return Ok(brought.unwrap_or(PullAccess::Own));
         }
-        let Some(challenge) = self.check_access(target, object, None, patience).await? else {
+        let Some(challenge) = self.check_access(target, object, None, retry_policy).await? else {
             return Ok(PullAccess::Own);
         };
-        let token = match self.tokens.exchange(target, &challenge, patience).await? {
+        let token = match self.tokens.exchange(target, &challenge, retry_policy).await? {
             PullAccess::Token(token) => token,
             access => return Ok(access),
         };
-        self.check_access(target, object, Some(token.authorization()), patience).await?;
+        self.check_access(target, object, Some(token.authorization()), retry_policy).await?;
         Ok(PullAccess::with_token(token, target.repository))
     }
 
@@ -280,22 +284,22 @@ impl Fetcher {
         target: Target<'_>,
         object: Object<'_>,
         authorization: Option<&Authorization>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Option<Challenge>, OriginError> {
         let mut ask = ObjectAsk { object, want: Want::Head };
-        let mut reply = self.follow(target, ask, authorization, patience).await?;
+        let mut reply = self.follow(target, ask, authorization, retry_policy).await?;
         if matches!(reply.status.as_u16(), 403 | 405 | 501) {
             drop(reply);
             ask.want = match object {
                 Object::Blob(_) => Want::Part(ByteRange::new(0, 1)),
                 Object::Manifest(_) | Object::Passed(_) => Want::From(0),
             };
-            reply = self.follow(target, ask, authorization, patience).await?;
+            reply = self.follow(target, ask, authorization, retry_policy).await?;
         }
         let Some(challenge) = Challenge::of(&reply).filter(|_| authorization.is_none()) else {
-            return accept(target, reply, ask, patience).await.map(|_| None);
+            return accept(target, reply, ask, retry_policy).await.map(|_| None);
         };
-        reply.body.drain(patience).await;
+        reply.body.drain(retry_policy).await;
         Ok(Some(challenge))
     }
 
@@ -305,7 +309,7 @@ impl Fetcher {
         target: Target<'_>,
         ask: ObjectAsk<'_>,
         authorization: Option<&Authorization>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Reply, OriginError> {
         let asked = &target.endpoint.url(target.repository, ask.object);
         let host = self.transport.hosts.get(&host_and_port(asked));
@@ -313,7 +317,7 @@ impl Fetcher {
         if let Some(authorization) = authorization {
             credentials.insert(AUTHORIZATION, authorization.header.clone());
         }
-        let send = async |hop: &mut Hop, credentials: HeaderMap, patience: &mut Patience| {
+        let send = async |hop: &mut Hop, credentials: HeaderMap, retry_policy: &mut RetryPolicy| {
             let is_storage = self.transport.is_storage(asked, &hop.url);
             let want = ask.want.at(is_storage);
             let mut headers = want.headers();
@@ -336,9 +340,9 @@ impl Fetcher {
             let reply = match &target.endpoint.delegate {
                 Some(delegate) if hop.previous.is_none() => {
                     let request = ObjectAsk { want, ..ask }.delegated(target);
-                    self.transport.delegate(delegate, request, sent, patience).await?
+                    self.transport.delegate(delegate, request, sent, retry_policy).await?
                 }
-                _ => self.transport.send(sent, patience).await?,
+                _ => self.transport.send(sent, retry_policy).await?,
             };
             // A blob is there for us when the registry leads to it.
             let is_found = want == Want::Head && ask.object.path().starts_with("blobs/");
@@ -347,11 +351,11 @@ impl Fetcher {
             }
             let next = location(&hop.url, &reply.headers)
                 .map_err(|fault| OriginError::Redirect { host: reply.host.clone(), fault })?;
-            reply.body.drain(patience).await;
+            reply.body.drain(retry_policy).await;
             Ok(Continue(next))
         };
         let policy = if matches!(ask.object, Object::Blob(_)) { Policy::Blob } else { Policy::Manifest };
-        let reply = Hop::first(asked.clone()).follow(policy, &credentials, patience, send).await?;
+        let reply = Hop::first(asked.clone()).follow(policy, &credentials, retry_policy, send).await?;
         if policy == Policy::Blob && ask.want != Want::Head && reply.status.is_success() {
             host.has_storage_for_blobs.store(self.transport.is_storage(asked, &reply.url), Ordering::Relaxed);
         }
@@ -392,7 +396,7 @@ async fn accept(
     target: Target<'_>,
     reply: Reply,
     ask: ObjectAsk<'_>,
-    patience: &mut Patience,
+    retry_policy: &mut RetryPolicy,
 ) -> Result<Reply, OriginError> {
     let fits = match ask.want {
         _ if target.endpoint.returns_redirects && is_redirect(reply.status) => true,
@@ -403,7 +407,7 @@ async fn accept(
     if fits {
         return Ok(reply);
     }
-    Err(match (refusal(target, reply, patience).await, ask.object) {
+    Err(match (refusal(target, reply, retry_policy).await, ask.object) {
         (OriginError::NotFound { registry, repository, detail }, Object::Manifest(name)) => {
             OriginError::NoImage { registry, repository, name: name.to_owned(), detail }
         }

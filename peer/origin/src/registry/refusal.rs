@@ -2,7 +2,7 @@ use http::StatusCode;
 use serde::Deserialize;
 
 use crate::error::{Detail, OriginError, ProtocolFault, Speaker, safe_to_print};
-use crate::net::{Patience, Reply, retry_after};
+use crate::net::{Reply, RetryPolicy, retry_after};
 use crate::registry::token::Target;
 
 /// Registries answer with a few hundred bytes; web servers before them with a page that says nothing.
@@ -21,12 +21,12 @@ struct ErrorEntry {
 }
 
 /// Turns an unsuccessful answer into the error that says what to do about it.
-pub(crate) async fn refusal(target: Target<'_>, reply: Reply, patience: &mut Patience) -> OriginError {
+pub(crate) async fn refusal(target: Target<'_>, reply: Reply, retry_policy: &mut RetryPolicy) -> OriginError {
     let Reply { host, speaker, status, headers, body, .. } = reply;
     let registry = target.endpoint.name.clone();
     let repository = target.repository.to_owned();
     let retry_after = retry_after(&headers);
-    let body = body.read_document(MAX_ERROR_BODY_BYTES, patience).await.unwrap_or_default();
+    let body = body.read_document(MAX_ERROR_BODY_BYTES, retry_policy).await.unwrap_or_default();
     let detail = detail(&body);
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if speaker != Speaker::Storage => {

@@ -1,7 +1,7 @@
 use std::collections::VecDeque;
 
 use crate::error::{FEW, OriginError, Wait};
-use crate::net::Patience;
+use crate::net::RetryPolicy;
 use crate::read::resume::Retry;
 use crate::registry::endpoints::Endpoint;
 use crate::registry::token::Target;
@@ -24,22 +24,32 @@ pub(crate) struct Route {
     elsewhere: Option<Endpoint>,
     /// True when `elsewhere` is asked instead of the usual port.
     is_elsewhere: bool,
-    pub patience: Patience,
+    pub retry_policy: RetryPolicy,
 }
 
 impl Route {
     /// `endpoints` is not empty.
-    pub fn new(endpoints: Vec<Endpoint>, elsewhere: Option<Endpoint>, patience: Patience) -> Self {
+    pub fn new(endpoints: Vec<Endpoint>, elsewhere: Option<Endpoint>, retry_policy: RetryPolicy) -> Self {
         assert!(!endpoints.is_empty(), "the registry itself is always an endpoint");
         let (at, round) = (0, (1..endpoints.len() - 1).collect());
         let (again, unreached, is_elsewhere) = Default::default();
         let least_unreached = 1;
-        Self { endpoints, at, round, again, least_unreached, unreached, elsewhere, is_elsewhere, patience }
+        Self {
+            endpoints,
+            at,
+            round,
+            again,
+            least_unreached,
+            unreached,
+            elsewhere,
+            is_elsewhere,
+            retry_policy,
+        }
     }
 
     /// The route for another part of the same download. It begins at the endpoint that this one has reached.
     pub fn fork(&self) -> Self {
-        let fresh = Self::new(self.endpoints.clone(), self.elsewhere.clone(), self.patience.renewed());
+        let fresh = Self::new(self.endpoints.clone(), self.elsewhere.clone(), self.retry_policy.renewed());
         Self { at: self.at, round: self.round.clone(), is_elsewhere: self.is_elsewhere, ..fresh }
     }
 
@@ -47,7 +57,7 @@ impl Route {
     pub fn fork_here(&self) -> Self {
         let elsewhere = self.elsewhere.clone().filter(|_| self.is_elsewhere && !self.is_at_mirror());
         let endpoint = elsewhere.unwrap_or_else(|| self.endpoints[self.at].clone());
-        Self::new(vec![endpoint], None, self.patience.renewed())
+        Self::new(vec![endpoint], None, self.retry_policy.renewed())
     }
 
     /// Without the mirrors: what is asked for is the registry's own.
@@ -76,26 +86,26 @@ impl Route {
     ///
     /// # Errors
     /// Too many attempts were begun and dropped.
-    pub async fn next(&mut self) -> Result<(&Endpoint, &mut Patience), OriginError> {
-        self.patience.due().await;
+    pub async fn next(&mut self) -> Result<(&Endpoint, &mut RetryPolicy), OriginError> {
+        self.retry_policy.due().await;
         let is_registry = self.at == self.registry();
         let elsewhere = self.elsewhere.as_ref().filter(|_| is_registry && self.is_elsewhere);
         let endpoint = elsewhere.unwrap_or(&self.endpoints[self.at]);
         if is_registry {
-            self.patience.begin(&endpoint.name)?;
+            self.retry_policy.begin(&endpoint.name)?;
         }
-        Ok((endpoint, &mut self.patience))
+        Ok((endpoint, &mut self.retry_policy))
     }
 
     /// Repeats `attempt` along this route until it succeeds.
     pub async fn run<T>(
         mut self,
         repository: &str,
-        attempt: impl AsyncFnOnce(Target<'_>, &mut Patience) -> Result<T, OriginError> + Copy,
+        attempt: impl AsyncFnOnce(Target<'_>, &mut RetryPolicy) -> Result<T, OriginError> + Copy,
     ) -> Result<T, OriginError> {
         let at_next = async move |route: &mut Self| {
-            let (endpoint, patience) = route.next().await?;
-            attempt(Target { endpoint, repository }, patience).await
+            let (endpoint, retry_policy) = route.next().await?;
+            attempt(Target { endpoint, repository }, retry_policy).await
         };
         self.retry(at_next).await
     }
@@ -104,7 +114,7 @@ impl Route {
 impl Retry for Route {
     /// After a failure: on to the next endpoint at once, or to one that was asked before after a pause, or no further.
     fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
-        let was_worthwhile = self.patience.take_worth();
+        let was_worthwhile = self.retry_policy.take_worth();
         let endpoint = self.endpoints[self.at].name.as_str();
         if self.is_at_mirror() {
             let is_passing = error.is_transient();
@@ -116,7 +126,7 @@ impl Retry for Route {
             tracing::warn!(endpoint, %error, "a registry mirror failed; trying the next mirror or the registry itself");
             // A silent mirror must not use up the time that the registry has.
             if matches!(error, OriginError::Timeout { wait: Wait::Progress, .. }) {
-                self.patience.arrived();
+                self.retry_policy.arrived();
             }
             self.again.extend(is_passing.then_some(self.at));
             self.at = self.round.pop_front().unwrap_or(self.registry());
@@ -126,12 +136,12 @@ impl Retry for Route {
         if is_unreached && self.elsewhere.is_some() {
             self.is_elsewhere = !self.is_elsewhere;
             if self.is_elsewhere {
-                self.patience.continue_attempt();
+                self.retry_policy.continue_attempt();
                 return Ok(());
             }
         }
-        let is_reconnecting = self.patience.is_reconnecting(&error);
-        self.patience.back_off(error)?;
+        let is_reconnecting = self.retry_policy.is_reconnecting(&error);
+        self.retry_policy.back_off(error)?;
         // Mirrors answer, so they are asked only once in each back-off.
         if is_reconnecting {
             return Ok(());
@@ -203,13 +213,13 @@ pub(crate) mod tests {
             let registries = Registries::new(&config, &Default::default()).unwrap();
             let retry =
                 RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
-            let patience = Patience::new(retry, Duration::from_secs(60));
-            let mut route = Route::new(registries.endpoints(hub).unwrap(), None, patience);
+            let retry_policy = RetryPolicy::new(retry, Duration::from_secs(60));
+            let mut route = Route::new(registries.endpoints(hub).unwrap(), None, retry_policy);
             let mut last = Ok(());
             for (asked, bytes, error) in *steps {
                 last.unwrap();
                 assert_eq!(route.next().await.unwrap().0.name, *asked, "{what}");
-                route.patience.advanced(*bytes);
+                route.retry_policy.advanced(*bytes);
                 last = route.after(error());
             }
             assert_eq!(last.is_ok(), then.is_some(), "{what}: {last:?}");
@@ -227,9 +237,9 @@ pub(crate) mod tests {
         let config = OriginConfig { registries: vec![registry], ..OriginConfig::default() };
         let registries = Registries::new(&config, &Default::default()).unwrap();
         let retry = RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
-        let patience = Patience::new(retry, Duration::from_secs(60));
+        let retry_policy = RetryPolicy::new(retry, Duration::from_secs(60));
         let mut route =
-            Route::new(registries.endpoints("hub.example").unwrap(), None, patience).registry_first();
+            Route::new(registries.endpoints("hub.example").unwrap(), None, retry_policy).registry_first();
         for asked in ["hub.example", "hub.example", "hub.example", "m.example", "hub.example"] {
             assert_eq!(route.next().await.unwrap().0.name, asked);
             route.after(refused()).unwrap();
@@ -245,9 +255,9 @@ pub(crate) mod tests {
         ] {
             let retry =
                 RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
-            let patience = Patience::new(retry, Duration::from_secs(60));
+            let retry_policy = RetryPolicy::new(retry, Duration::from_secs(60));
             let (endpoints, elsewhere) = (registries.endpoints(name).unwrap(), registries.elsewhere(name));
-            let mut route = Route::new(endpoints, elsewhere, patience);
+            let mut route = Route::new(endpoints, elsewhere, retry_policy);
             for expected in asked {
                 assert_eq!(route.next().await.unwrap().0.name, expected);
                 route.after(refused()).unwrap();

@@ -10,7 +10,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{CredentialError, Detail, FEW, OriginError, Speaker, Wait};
-use crate::net::{Patience, Transport};
+use crate::net::{RetryPolicy, Transport};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::{Bearer, Challenge};
 use crate::registry::credentials::{CredentialStore, Login};
@@ -157,11 +157,11 @@ impl Tokens {
         target: Target<'_>,
         challenge: &Challenge,
         rejected: Option<&Authorization>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Authorization, OriginError> {
         let slot = self.slot(target);
         let limit = self.transport.timeouts.short_response();
-        let _turn = patience.run(&target.endpoint.name, Wait::Token, limit, slot.turn.lock()).await?;
+        let _turn = retry_policy.run(&target.endpoint.name, Wait::Token, limit, slot.turn.lock()).await?;
         if let Some(latest) = slot.authorization().filter(|latest| Some(latest) != rejected) {
             return Ok(latest);
         }
@@ -179,7 +179,7 @@ impl Tokens {
                     if credentials.is_some() {
                         self.logged_in.note(target.repository);
                     }
-                    let outcome = self.dance(target, challenge, credentials.clone(), patience).await;
+                    let outcome = self.dance(target, challenge, credentials.clone(), retry_policy).await;
                     let outcome = outcome.map(|made| Authorization { is_of_pull: used_pull_login, ..made });
                     slot.keep(challenge, credentials.clone(), &outcome);
                     outcome
@@ -306,7 +306,7 @@ impl Tokens {
         &self,
         target: Target<'_>,
         challenge: &Challenge,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<PullAccess, OriginError> {
         loop {
             let used_pull_login = self.uses_pull_login(target);
@@ -317,7 +317,7 @@ impl Tokens {
                 (Challenge::Basic, Some(_)) => Ok(None),
                 (Challenge::Bearer(bearer), Some(login)) => {
                     let bearer = Bearer { scope: None, ..bearer.clone() };
-                    let issued = self.fetch_token(target, &bearer, Some(login), patience).await;
+                    let issued = self.fetch_token(target, &bearer, Some(login), retry_policy).await;
                     issued.map(|issued| PullToken::issued_for(issued, login))
                 }
             };
@@ -362,7 +362,7 @@ impl Tokens {
         target: Target<'_>,
         challenge: &Challenge,
         credentials: Option<Login>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Authorization, OriginError> {
         match (challenge, credentials) {
             (_, Some(Login::Authorization(header))) => {
@@ -374,7 +374,7 @@ impl Tokens {
             }
             (Challenge::Basic, _) => Err(refused(target)),
             (Challenge::Bearer(bearer), credentials) => {
-                self.fetch_token(target, bearer, credentials.as_ref(), patience).await
+                self.fetch_token(target, bearer, credentials.as_ref(), retry_policy).await
             }
         }
     }

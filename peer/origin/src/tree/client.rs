@@ -14,7 +14,7 @@ use d7y_types::FileVersion;
 use futures_util::{StreamExt, stream};
 
 use crate::error::{OriginError, TreeFault};
-use crate::net::Patience;
+use crate::net::RetryPolicy;
 use crate::read::ranged::BodyStream;
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::tree::tree_url::TreeUrl;
@@ -29,11 +29,11 @@ pub(crate) const MAX_LISTING_BYTES: usize = 32 << 20;
 #[async_trait]
 pub(crate) trait TreePath: Send + Sync {
     /// Always with the length, and named.
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError>;
+    async fn version(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError>;
 
     /// The same for a caller, who may then be given a copy that somebody else has read.
-    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        self.version(patience).await
+    async fn find(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        self.version(retry_policy).await
     }
 
     /// Fails unless the file is of this version when it is opened. Only FTP and SFTP may give bytes of a later one then, until the look before the
@@ -42,16 +42,19 @@ pub(crate) trait TreePath: Send + Sync {
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Box<dyn TreeRead>, OriginError>;
 
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError>;
+    async fn entries(
+        &self,
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError>;
 }
 
 #[async_trait]
 pub(crate) trait TreeRead: Send {
     /// The next bytes of the range, never empty; none after them, or when the origin has sent less.
-    async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError>;
+    async fn next(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, OriginError>;
 }
 
 /// An entry of a directory.
@@ -74,26 +77,26 @@ pub enum ListedKind {
 pub(crate) struct TreeClient {
     pub path: Arc<dyn TreePath>,
     pub url: TreeUrl,
-    pub patience: Patience,
+    pub retry_policy: RetryPolicy,
     /// As in `FileAccess`.
     pub of_stranger: bool,
 }
 
 impl TreeClient {
     pub async fn find(&self) -> Result<FileVersion, OriginError> {
-        let find = async |patience: &mut Patience| {
-            patience.due().await.begin(&self.url.to_string())?;
-            self.path.find(patience).await
+        let find = async |retry_policy: &mut RetryPolicy| {
+            retry_policy.due().await.begin(&self.url.to_string())?;
+            self.path.find(retry_policy).await
         };
-        self.patience.renewed().retry(find).await
+        self.retry_policy.renewed().retry(find).await
     }
 
     pub async fn list(&self) -> Result<Vec<Listed>, OriginError> {
-        let list = async |patience: &mut Patience| {
-            patience.due().await.begin(&self.url.to_string())?;
-            self.path.entries(patience).await
+        let list = async |retry_policy: &mut RetryPolicy| {
+            retry_policy.due().await.begin(&self.url.to_string())?;
+            self.path.entries(retry_policy).await
         };
-        let entries = self.patience.renewed().retry(list).await?;
+        let entries = self.retry_policy.renewed().retry(list).await?;
         if entries.len() > MAX_ENTRIES {
             return Err(TreeFault::Unusable
                 .at(&self.url, format!("the directory has more than {MAX_ENTRIES} entries")));
@@ -116,8 +119,8 @@ impl TreeClient {
     }
 
     pub fn read(&self, version: FileVersion, missing: Range<u64>) -> Resumed<TreeRange> {
-        let (path, url, patience) = (self.path.clone(), self.url.clone(), self.patience.renewed());
-        Resumed::new(TreeRange { client: Self { path, url, patience, ..*self }, version, missing })
+        let (path, url, retry_policy) = (self.path.clone(), self.url.clone(), self.retry_policy.renewed());
+        Resumed::new(TreeRange { client: Self { path, url, retry_policy, ..*self }, version, missing })
     }
 
     pub fn stream(self, version: FileVersion, range: Range<u64>) -> BodyStream {
@@ -159,7 +162,7 @@ impl Retry for TreeRange {
                 error,
                 OriginError::Changed { .. } | OriginError::Tree { fault: Absent | Denied, .. }
             );
-        if is_hidden { Err(not_seen(&self.client.url)) } else { self.client.patience.after(error) }
+        if is_hidden { Err(not_seen(&self.client.url)) } else { self.client.retry_policy.after(error) }
     }
 }
 
@@ -171,32 +174,32 @@ impl Protocol for TreeRange {
         if self.missing.is_empty() {
             return Ok(None);
         }
-        let TreeClient { path, url, patience, .. } = &mut self.client;
-        patience.due().await.begin(&url.to_string())?;
-        Ok(Some(Some(path.read(&self.version, self.missing.clone(), patience).await?)))
+        let TreeClient { path, url, retry_policy, .. } = &mut self.client;
+        retry_policy.due().await.begin(&url.to_string())?;
+        Ok(Some(Some(path.read(&self.version, self.missing.clone(), retry_policy).await?)))
     }
 
     async fn read(&mut self, read: &mut Self::Connection) -> Result<Option<Bytes>, OriginError> {
-        let Self { client: TreeClient { path, url, patience, .. }, version, missing } = self;
+        let Self { client: TreeClient { path, url, retry_policy, .. }, version, missing } = self;
         let reading = match read {
             Some(reading) => reading,
             None if missing.is_empty() => return Ok(None),
             None => return Err(TreeFault::Passing.at(url, "the check of the version was interrupted")),
         };
-        let Some(bytes) = reading.next(patience).await? else {
+        let Some(bytes) = reading.next(retry_policy).await? else {
             let problem = format!("the file ends at byte {} of {}", missing.start, missing.end);
             return Err(TreeFault::Passing.at(url, problem));
         };
         let (count, left) = (bytes.len() as u64, missing.end - missing.start);
         if count >= left {
-            if count > left || reading.next(patience).await?.is_some() {
+            if count > left || reading.next(retry_policy).await?.is_some() {
                 return Err(TreeFault::Unusable.at(url, "the server sent more bytes than requested"));
             }
             *read = None;
-            expect_version(url, &path.version(patience).await?, version)?;
+            expect_version(url, &path.version(retry_policy).await?, version)?;
         }
-        patience.arrived();
-        patience.advanced(count);
+        retry_policy.arrived();
+        retry_policy.advanced(count);
         missing.start += count;
         Ok(Some(bytes))
     }

@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::error::{OriginError, TreeFault, Wait};
-use crate::net::Patience;
+use crate::net::RetryPolicy;
 use crate::tree::client::{ListedKind, MAX_ENTRIES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::TreeUrl;
 
@@ -87,46 +87,49 @@ struct DiskAnswers<T> {
 
 #[async_trait]
 impl TreePath for DiskPath {
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        self.once(patience, |path| path.version_of(&path.open()?)).await
+    async fn version(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        self.once(retry_policy, |path| path.version_of(&path.open()?)).await
     }
 
     async fn read(
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
         let version = version.clone();
-        Ok(Box::new(self.start(patience, move |path, to| path.send(&version, range, to)).await?))
+        Ok(Box::new(self.start(retry_policy, move |path, to| path.send(&version, range, to)).await?))
     }
 
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        self.once(patience, |path| list(&path.walk()?).map_err(|error| path.failed(&error))).await
+    async fn entries(
+        &self,
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        self.once(retry_policy, |path| list(&path.walk()?).map_err(|error| path.failed(&error))).await
     }
 }
 
 #[async_trait]
 impl TreeRead for DiskAnswers<Bytes> {
-    async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
-        self.receive(patience).await
+    async fn next(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, OriginError> {
+        self.receive(retry_policy).await
     }
 }
 
 impl<T> DiskAnswers<T> {
-    async fn receive(&mut self, patience: &mut Patience) -> Result<Option<T>, OriginError> {
-        patience.run(&self.place, Wait::Body, self.timeout, self.from.recv()).await?.transpose()
+    async fn receive(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<T>, OriginError> {
+        retry_policy.run(&self.place, Wait::Body, self.timeout, self.from.recv()).await?.transpose()
     }
 }
 
 impl DiskPath {
     async fn once<T: Send + 'static>(
         &self,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
         work: impl FnOnce(&Self) -> Result<T, OriginError> + Send + 'static,
     ) -> Result<T, OriginError> {
         let answer = |path: &Self, to: &ToReader<T>| work(path).map(|done| drop(to.blocking_send(Ok(done))));
-        let answer = self.start(patience, answer).await?.receive(patience).await?;
+        let answer = self.start(retry_policy, answer).await?.receive(retry_policy).await?;
         answer.ok_or_else(|| {
             TreeFault::Unusable.at(&self.url, "the thread that was reading the file ended unexpectedly")
         })
@@ -134,12 +137,13 @@ impl DiskPath {
 
     async fn start<T: Send + 'static>(
         &self,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
         work: impl FnOnce(&Self, &ToReader<T>) -> Result<(), OriginError> + Send + 'static,
     ) -> Result<DiskAnswers<T>, OriginError> {
         let (path, place, (to, from)) = (self.clone(), self.url.to_string(), mpsc::channel(1));
         let free = self.root.threads.clone().acquire_owned();
-        let thread = patience.run(&place, Wait::Body, self.timeout, free).await?.expect("it is never closed");
+        let thread =
+            retry_policy.run(&place, Wait::Body, self.timeout, free).await?.expect("it is never closed");
         let run = move || {
             let _thread = thread;
             if let Err(error) = work(&path, &to) {

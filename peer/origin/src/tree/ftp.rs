@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use crate::config::OriginConfig;
 use crate::error::{OriginError, TreeFault, Wait};
 use crate::net::addresses::{self, Connector};
-use crate::net::{Patience, Trust};
+use crate::net::{RetryPolicy, Trust};
 use crate::tree::client::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::{FtpTls, TreeUrl};
 
@@ -231,25 +231,32 @@ impl FtpPath {
 
 #[async_trait]
 impl TreePath for FtpPath {
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.look(TreeFault::Passing)).await?
+    async fn version(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        retry_policy
+            .run(&self.url.server, Wait::Response, self.response, self.look(TreeFault::Passing))
+            .await?
     }
 
-    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.look(AT_FIRST)).await?
+    async fn find(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        retry_policy.run(&self.url.server, Wait::Response, self.response, self.look(AT_FIRST)).await?
     }
 
     async fn read(
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.retrieve(version, range)).await?
+        retry_policy
+            .run(&self.url.server, Wait::Response, self.response, self.retrieve(version, range))
+            .await?
     }
 
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.list()).await?
+    async fn entries(
+        &self,
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        retry_policy.run(&self.url.server, Wait::Response, self.response, self.list()).await?
     }
 }
 
@@ -379,11 +386,11 @@ struct FtpRead {
 
 #[async_trait]
 impl TreeRead for FtpRead {
-    async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
+    async fn next(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, OriginError> {
         while self.left > 0 {
             let mut part = Vec::with_capacity(READ_BYTES);
             let reading = self.data.read_buf(&mut part);
-            let read = patience.run(&self.url.server, Wait::Body, self.idle, reading).await?;
+            let read = retry_policy.run(&self.url.server, Wait::Body, self.idle, reading).await?;
             let count = read.map_err(|error| broken(&self.url, &error))? as u64;
             if count == 0 {
                 break;
@@ -391,7 +398,7 @@ impl TreeRead for FtpRead {
             let skipped = self.skip.min(count);
             let taken = self.left.min(count - skipped);
             (self.skip, self.left) = (self.skip - skipped, self.left - taken);
-            patience.arrived();
+            retry_policy.arrived();
             if taken > 0 {
                 let mut part = Bytes::from(part);
                 part.advance(skipped as usize);

@@ -20,7 +20,7 @@ use tokio::net::UnixStream;
 
 use crate::config::Timeouts;
 use crate::error::{OriginError, TreeFault, Wait};
-use crate::net::Patience;
+use crate::net::RetryPolicy;
 use crate::tree::client::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::TreeUrl;
 
@@ -94,7 +94,7 @@ impl SftpPath {
                 .at(&self.url, "the `d7y get` that runs ssh has ended, or is in another network namespace")
         };
         let session = RawSftpSession::new(self.socket.connect().await.ok_or_else(gone)?);
-        // The waits are those of `Patience`.
+        // The waits are those of `RetryPolicy`.
         session.set_timeout(u32::MAX.into());
         let refused = "ssh failed to open an SFTP session (see its output); check that `sftp` can connect without a prompt";
         session.init().await.map_err(|_| unclear.at(&self.url, refused))?;
@@ -165,25 +165,32 @@ impl SftpPath {
 
 #[async_trait]
 impl TreePath for SftpPath {
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.look(TreeFault::Passing)).await?
+    async fn version(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        retry_policy
+            .run(&self.url.server, Wait::Response, self.response, self.look(TreeFault::Passing))
+            .await?
     }
 
-    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.look(AT_FIRST)).await?
+    async fn find(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        retry_policy.run(&self.url.server, Wait::Response, self.response, self.look(AT_FIRST)).await?
     }
 
     async fn read(
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.retrieve(version, range)).await?
+        retry_policy
+            .run(&self.url.server, Wait::Response, self.response, self.retrieve(version, range))
+            .await?
     }
 
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.response, self.list()).await?
+    async fn entries(
+        &self,
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        retry_policy.run(&self.url.server, Wait::Response, self.response, self.list()).await?
     }
 }
 
@@ -196,8 +203,8 @@ struct SftpRead {
 
 #[async_trait]
 impl TreeRead for SftpRead {
-    async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
-        let part = patience.run(&self.url.server, Wait::Body, self.idle, self.parts.next()).await?;
+    async fn next(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, OriginError> {
+        let part = retry_policy.run(&self.url.server, Wait::Body, self.idle, self.parts.next()).await?;
         match part.transpose().map_err(|error| refusal(&self.url, &error))? {
             // The parts behind it have been asked for by their own offsets.
             Some((data, length)) if data.len() as u64 != length => {

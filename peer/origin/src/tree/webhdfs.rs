@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::printable::MAX_WORD_CHARS;
 use crate::error::{OriginError, TreeFault};
-use crate::net::{Body, BodyFault, MAX_RECORD_BYTES, Patience, Want};
+use crate::net::{Body, BodyFault, MAX_RECORD_BYTES, RetryPolicy, Want};
 use crate::tree::client::{ListedKind, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::{HDFS_USER, TreeUrl};
 use crate::web::client::{FileClient, FileReply};
@@ -69,14 +69,18 @@ impl HdfsPath {
         Self { client, url }
     }
 
-    async fn ask(&self, query: &[(&str, &str)], patience: &mut Patience) -> Result<FileReply, OriginError> {
+    async fn ask(
+        &self,
+        query: &[(&str, &str)],
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<FileReply, OriginError> {
         let mut client = self.client.clone();
         client.url.query_pairs_mut().extend_pairs(query);
-        let reply = client.ask(Want::From(0), patience).await?;
+        let reply = client.ask(Want::From(0), retry_policy).await?;
         if reply.status == StatusCode::OK {
             return Ok(reply);
         }
-        let said = reply.body.read_document(MAX_RECORD_BYTES, patience).await.unwrap_or_default();
+        let said = reply.body.read_document(MAX_RECORD_BYTES, retry_policy).await.unwrap_or_default();
         let (fault, problem) = refusal(reply.status, &said);
         Err(fault.at(&self.url, problem))
     }
@@ -85,16 +89,21 @@ impl HdfsPath {
         &self,
         operation: &str,
         limit: usize,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<T, OriginError> {
         let unusable = |problem: String| TreeFault::Unusable.at(&self.url, problem);
-        let text =
-            match self.ask(&[("op", operation)], patience).await?.body.read_document(limit, patience).await {
-                Err(OriginError::TooLong { .. }) => {
-                    Err(unusable(format!("the status response is larger than {limit} bytes")))
-                }
-                other => other,
-            };
+        let text = match self
+            .ask(&[("op", operation)], retry_policy)
+            .await?
+            .body
+            .read_document(limit, retry_policy)
+            .await
+        {
+            Err(OriginError::TooLong { .. }) => {
+                Err(unusable(format!("the status response is larger than {limit} bytes")))
+            }
+            other => other,
+        };
         serde_json::from_slice(&text?)
             .map_err(|_| unusable(format!("the response to {operation} is not valid WebHDFS")))
     }
@@ -102,8 +111,8 @@ impl HdfsPath {
 
 #[async_trait]
 impl TreePath for HdfsPath {
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        let one: OfOne<HdfsStatus> = self.document("GETFILESTATUS", MAX_RECORD_BYTES, patience).await?;
+    async fn version(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        let one: OfOne<HdfsStatus> = self.document("GETFILESTATUS", MAX_RECORD_BYTES, retry_policy).await?;
         let HdfsStatus { kind, length, modification_time, file_id, .. } = one.file_status;
         if kind != "FILE" {
             return Err(TreeFault::Absent.at(&self.url, "not a regular file; use -r to download a directory"));
@@ -113,9 +122,9 @@ impl TreePath for HdfsPath {
     }
 
     /// A file's status is also told to those who may not read it.
-    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        let version = self.version(patience).await?;
-        self.ask(&[("op", "OPEN"), ("offset", "0"), ("length", "0")], patience).await?;
+    async fn find(&self, retry_policy: &mut RetryPolicy) -> Result<FileVersion, OriginError> {
+        let version = self.version(retry_policy).await?;
+        self.ask(&[("op", "OPEN"), ("offset", "0"), ("length", "0")], retry_policy).await?;
         Ok(version)
     }
 
@@ -123,14 +132,14 @@ impl TreePath for HdfsPath {
         &self,
         version: &FileVersion,
         range: Range<u64>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        expect_version(&self.url, &self.version(patience).await?, version)?;
+        expect_version(&self.url, &self.version(retry_policy).await?, version)?;
         let length = range.end - range.start;
         let [from, count] = [range.start, length].map(|number| number.to_string());
-        let reply = self.ask(&[("op", "OPEN"), ("offset", &from), ("length", &count)], patience).await?;
+        let reply = self.ask(&[("op", "OPEN"), ("offset", &from), ("length", &count)], retry_policy).await?;
         // It may have been replaced since. What is open stays as it is: HDFS writes nothing in place.
-        expect_version(&self.url, &self.version(patience).await?, version)?;
+        expect_version(&self.url, &self.version(retry_policy).await?, version)?;
         // Nothing else in the answer says which bytes these are.
         if reply.head.version().bytes.is_some_and(|bytes| bytes != length) {
             return Err(TreeFault::Passing.at(&self.url, "the server sent a different range than requested"));
@@ -138,8 +147,11 @@ impl TreePath for HdfsPath {
         Ok(Box::new(reply.body))
     }
 
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let all: OfDirectory = self.document("LISTSTATUS", MAX_LISTING_BYTES, patience).await?;
+    async fn entries(
+        &self,
+        retry_policy: &mut RetryPolicy,
+    ) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        let all: OfDirectory = self.document("LISTSTATUS", MAX_LISTING_BYTES, retry_policy).await?;
         let entries =
             all.file_statuses.file_status.into_iter().map(|HdfsStatus { path_suffix, kind, .. }| {
                 let kind = match kind.as_str() {
@@ -158,8 +170,8 @@ impl TreePath for HdfsPath {
 
 #[async_trait]
 impl TreeRead for Body {
-    async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
-        self.chunk(patience).await.map_err(|fault| match fault {
+    async fn next(&mut self, retry_policy: &mut RetryPolicy) -> Result<Option<Bytes>, OriginError> {
+        self.chunk(retry_policy).await.map_err(|fault| match fault {
             BodyFault::Stalled(error) => error,
             BodyFault::Lost(_) => {
                 TreeFault::Passing.at(&self.host.name, "the connection broke during the download")

@@ -13,7 +13,7 @@ use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
 use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
 use crate::net::{
-    Ask, Body, HttpClient, Lane, Patience, Paused, Reply, Transport, Want, digits, is_signed, retry_after,
+    Ask, Body, HttpClient, Lane, Paused, Reply, RetryPolicy, Transport, Want, digits, is_signed, retry_after,
 };
 use crate::read::resume::Retry;
 use crate::web::identity::{FileHead, is_encoded, meant};
@@ -69,27 +69,29 @@ pub(crate) struct FileReply {
 }
 
 impl FileClient {
-    pub fn patience(&self) -> Patience {
-        Patience::new(self.retry.clone(), self.transport.timeouts.no_progress.get())
+    pub fn retry_policy(&self) -> RetryPolicy {
+        RetryPolicy::new(self.retry.clone(), self.transport.timeouts.no_progress.get())
     }
 
     /// Repeats `attempt` as the retry settings allow.
-    pub async fn patiently<T>(
+    pub async fn with_retries<T>(
         &self,
-        attempt: impl AsyncFnOnce(&Self, &mut Patience) -> Result<T, OriginError> + Copy,
+        attempt: impl AsyncFnOnce(&Self, &mut RetryPolicy) -> Result<T, OriginError> + Copy,
     ) -> Result<T, OriginError> {
-        let counted = async move |patience: &mut Patience| {
-            patience.due().await.begin(self.url.host_str().unwrap_or_default())?;
-            attempt(self, patience).await
+        let counted = async move |retry_policy: &mut RetryPolicy| {
+            retry_policy.due().await.begin(self.url.host_str().unwrap_or_default())?;
+            attempt(self, retry_policy).await
         };
-        self.patience().retry(counted).await
+        self.retry_policy().retry(counted).await
     }
 
     /// Finds the current version; asks for none of the file's bytes, or for one.
     pub async fn head(&self) -> Result<FileHead, OriginError> {
-        self.patiently(async |client, patience| match client.head_if_implemented(patience).await? {
-            Some(head) => Ok(head),
-            None => client.first_byte(patience).await,
+        self.with_retries(async |client, retry_policy| {
+            match client.head_if_implemented(retry_policy).await? {
+                Some(head) => Ok(head),
+                None => client.first_byte(retry_policy).await,
+            }
         })
         .await
     }
@@ -98,9 +100,9 @@ impl FileClient {
     /// byte would use up. The URLs that object stores sign are valid for any number.
     pub async fn head_if_implemented(
         &self,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Option<FileHead>, OriginError> {
-        match self.follow(Hop::first(self.url.clone()), Want::Head, Want::Head, patience).await {
+        match self.follow(Hop::first(self.url.clone()), Want::Head, Want::Head, retry_policy).await {
             Ok(reply) if reply.status.is_success() => return Ok(Some(reply.head)),
             Ok(reply) if reply.status.as_u16() == 429 || retry_after(&reply.headers).is_some() => {
                 return Err(reply.refusal());
@@ -112,12 +114,12 @@ impl FileClient {
             // This failure says nothing about a GET. A signed URL is valid for one method, and many applications route only GET.
             _ => {}
         }
-        self.first_byte(patience).await.map(Some)
+        self.first_byte(retry_policy).await.map(Some)
     }
 
     /// The head of a GET of one byte.
-    pub async fn first_byte(&self, patience: &mut Patience) -> Result<FileHead, OriginError> {
-        let first = self.ask(Want::Section(ByteRange::new(0, 1)), patience).await?;
+    pub async fn first_byte(&self, retry_policy: &mut RetryPolicy) -> Result<FileHead, OriginError> {
+        let first = self.ask(Want::Section(ByteRange::new(0, 1)), retry_policy).await?;
         // An empty file has no first byte.
         if first.status.is_success() || first.status == StatusCode::RANGE_NOT_SATISFIABLE {
             Ok(first.head)
@@ -127,7 +129,7 @@ impl FileClient {
     }
 
     /// One request, and those that it leads to. The target of a redirect is used again until it fails or shows another version.
-    pub async fn ask(&self, part: Want, patience: &mut Patience) -> Result<FileReply, OriginError> {
+    pub async fn ask(&self, part: Want, retry_policy: &mut RetryPolicy) -> Result<FileReply, OriginError> {
         let (mut tried, mut is_denied, mut _renewing) = (None, false, None);
         // The second round has the target that another request has found meanwhile.
         while let Some(RedirectTarget { hop, version }) =
@@ -135,7 +137,7 @@ impl FileClient {
         {
             let is_last = tried.replace(hop.url.clone()).is_some();
             _renewing = None;
-            is_denied = match self.follow(hop, part, part, patience).await {
+            is_denied = match self.follow(hop, part, part, retry_policy).await {
                 Ok(reply) if reply.status.is_success() && reply.head.version() == version => {
                     return Ok(reply);
                 }
@@ -146,18 +148,18 @@ impl FileClient {
         }
         // A hub may sign a URL for only the range that it was asked for.
         if is_denied {
-            match self.resolve(Want::From(0), part, patience).await {
+            match self.resolve(Want::From(0), part, retry_policy).await {
                 Ok(reply) if reply.status.is_success() && reply.hop.speaker == Speaker::Registry => {}
                 outcome => return outcome,
             }
         }
-        match self.resolve(part, part, patience).await? {
+        match self.resolve(part, part, retry_policy).await? {
             // The same for a download that resumes, whose first request has an open range at the hub.
             reply
                 if reply.is_denied_by_storage() && matches!(part, Want::First(range) if range.offset > 0) =>
             {
                 drop(reply);
-                self.resolve(Want::From(0), part, patience).await
+                self.resolve(Want::From(0), part, retry_policy).await
             }
             reply => Ok(reply),
         }
@@ -182,9 +184,9 @@ impl FileClient {
         &self,
         own: Want,
         elsewhere: Want,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<FileReply, OriginError> {
-        let reply = self.follow(Hop::first(self.url.clone()), own, elsewhere, patience).await;
+        let reply = self.follow(Hop::first(self.url.clone()), own, elsewhere, retry_policy).await;
         let moved =
             reply.as_ref().ok().filter(|reply| reply.status.is_success() && reply.hop.url != self.url);
         self.keep(moved.map(|it| RedirectTarget { hop: it.hop.clone(), version: it.head.version() }));
@@ -229,19 +231,19 @@ impl FileClient {
         first: Hop,
         own: Want,
         elsewhere: Want,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<FileReply, OriginError> {
-        let send = async |hop: &mut Hop, mut headers: HeaderMap, patience: &mut Patience| {
+        let send = async |hop: &mut Hop, mut headers: HeaderMap, retry_policy: &mut RetryPolicy| {
             let is_storage = self.is_storage(&hop.url);
             let part = if hop.speaker == Speaker::Registry { own } else { elsewhere }.at(is_storage);
             // Some servers refuse a request without it, since curl, wget and browsers all send it.
             headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
             headers.extend(part.headers());
             hop.cookies.send(&hop.url, &mut headers);
-            let (if_paused, lane) = (self.if_paused, lane(part, is_storage, patience));
+            let (if_paused, lane) = (self.if_paused, lane(part, is_storage, retry_policy));
             let (speaker, method) = (hop.speaker, part.method());
             let ask = Ask { speaker, if_paused, lane, method, headers, ..Ask::get(&self.client, &hop.url) };
-            let reply = self.transport.send(ask, patience).await?;
+            let reply = self.transport.send(ask, retry_policy).await?;
             hop.is_hub |= reply.headers.contains_key("x-repo-commit");
             if !is_redirect(reply.status) {
                 let status = meant(reply.status, &reply.headers);
@@ -261,10 +263,10 @@ impl FileClient {
             }
             let next = next_url(&hop.url, &reply.headers, &reply.host)?;
             hop.cookies.receive(&hop.url, &reply.headers);
-            reply.body.drain(patience).await;
+            reply.body.drain(retry_policy).await;
             Ok(Continue(next))
         };
-        first.follow(Policy::File, &self.headers, patience, send).await
+        first.follow(Policy::File, &self.headers, retry_policy, send).await
     }
 }
 
@@ -298,9 +300,9 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
     location(from, &headers).map_err(|fault| OriginError::Redirect { host: host.to_owned(), fault })
 }
 
-fn lane(want: Want, is_storage: bool, patience: &Patience) -> Lane {
+fn lane(want: Want, is_storage: bool, retry_policy: &RetryPolicy) -> Lane {
     match want {
-        Want::Part(_) if !is_storage => Lane::PlainParts(patience.bulk_expense),
+        Want::Part(_) if !is_storage => Lane::PlainParts(retry_policy.bulk_expense),
         Want::Head | Want::Section(ByteRange { offset: 0, length: 1 }) => Lane::Quick,
         Want::From(_) | Want::Rest(_) => Lane::File,
         Want::Section(_) | Want::First(_) | Want::Part(_) => Lane::Bulk,

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryFutureExt};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Host, Patience, Want, is_signed};
+use crate::net::{Host, RetryPolicy, Want, is_signed};
 use crate::read::gunzip::{DecodedBody, Gunzip};
 use crate::read::ranged::{BodyStream, Fork, RangeUse, Ranged, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
@@ -30,7 +30,7 @@ pub(crate) struct WebRead {
     part: fn(ByteRange) -> Want,
     /// The end of the first range, until the first response of a download that may use ranges.
     first_end: Option<u64>,
-    patience: Patience,
+    retry_policy: RetryPolicy,
     /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
     is_open_ended: bool,
     /// The position at which a complete response of a hub or storage has last ended too early.
@@ -55,7 +55,7 @@ pub(crate) struct Connected {
 impl WebRead {
     pub fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
         Self {
-            patience: client.patience(),
+            retry_policy: client.retry_policy(),
             client: FileClient { target: Some(client.target.clone().unwrap_or_default()), ..client },
             version,
             position,
@@ -75,7 +75,7 @@ impl WebRead {
         let mut stream = Self::exactly(client, version, range.clone());
         stream.if_ignored = IfIgnored::ReadAll;
         if range.end - range.start <= SHORT_BYTES {
-            stream.patience.bulk_expense = Expense::Request;
+            stream.retry_policy.bulk_expense = Expense::Request;
         }
         stream
     }
@@ -94,7 +94,7 @@ impl WebRead {
     pub fn into_download(mut self, ranges: RangeUse) -> BodyStream {
         let size =
             self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest)).unwrap_or(0);
-        self.patience.replaces_silence = size > 0;
+        self.retry_policy.replaces_silence = size > 0;
         self.first_end = ranges.first_range(self.position, size).map(|range| range.end);
         let download = move |first| Ranged::download(first, size, ranges);
         Resumed::new(self).connect().map_ok(download).try_flatten_stream().boxed()
@@ -131,8 +131,8 @@ impl Protocol for WebRead {
         if self.position > 0 && !is_exact && !is_resumable(&self.version, self.client.digest) {
             return Err(OriginError::NotResumable { host, received: self.position });
         }
-        self.patience.due().await.begin(&host)?;
-        let Self { client, version, position, patience, first_end, .. } = self;
+        self.retry_policy.due().await.begin(&host)?;
+        let Self { client, version, position, retry_policy, first_end, .. } = self;
         let up_to = |end: u64| ByteRange::new(*position, end - *position);
         let part = match (*first_end, self.end.map(up_to)) {
             (Some(end), _) => Want::First(up_to(end)),
@@ -141,7 +141,7 @@ impl Protocol for WebRead {
         };
         let must_match = is_exact && !matches!(part, Want::From(_));
         let is_rest = matches!(part, Want::Rest(_));
-        let mut reply = client.ask(part, patience).await?;
+        let mut reply = client.ask(part, retry_policy).await?;
         // A range of an encoded body cannot be decoded.
         let is_encoded_part = reply.encoding().is_some() && reply.head.is_part();
         if reply.has_asked_for_range
@@ -149,7 +149,7 @@ impl Protocol for WebRead {
                 || (may_refuse_range(reply.status) && (first_end.take().is_some() || is_rest)))
         {
             drop(reply);
-            reply = client.ask(Want::From(0), patience).await?;
+            reply = client.ask(Want::From(0), retry_policy).await?;
         }
         if self.is_open_ended && reply.ends_at(*position) {
             return Ok(None);
@@ -195,7 +195,7 @@ impl Protocol for WebRead {
         if self.is_at_end() {
             return Ok(None);
         }
-        let mut bytes = match body.next(&mut self.patience).await {
+        let mut bytes = match body.next(&mut self.retry_policy).await {
             Ok(Some(bytes)) => bytes,
             Ok(None) if size.map_or(!self.is_open_ended, |size| size == received) => return Ok(None),
             // A proxy may end one response early. Two that end at the same byte state another length, as a Content-Length would.
@@ -211,7 +211,7 @@ impl Protocol for WebRead {
         if size.is_some_and(|size| received + bytes.len() as u64 > size) {
             return Err(OriginError::TooLong { host: self.host(), expected });
         }
-        self.patience.advanced(bytes.len() as u64);
+        self.retry_policy.advanced(bytes.len() as u64);
         bytes.truncate(self.end.and_then(|end| (end - received).try_into().ok()).unwrap_or(usize::MAX));
         self.position += bytes.len() as u64;
         Ok(Some(bytes))
@@ -228,7 +228,7 @@ impl Retry for WebRead {
                 Ok(())
             }
             OriginError::TooLong { .. } => Err(error),
-            _ => self.patience.after(error),
+            _ => self.retry_policy.after(error),
         }
     }
 }
@@ -249,7 +249,7 @@ impl Response for Resumed<WebRead> {
     fn fork(&self, range: Range<u64>, kind: Fork) -> Self {
         let read = WebRead::exactly(self.protocol.client.clone(), self.protocol.version.clone(), range);
         Self::new(match kind {
-            Fork::Range => WebRead { patience: read.patience.for_range(), ..read },
+            Fork::Range => WebRead { retry_policy: read.retry_policy.for_range(), ..read },
             Fork::Retry => read,
             Fork::Rest => WebRead { part: Want::Rest, if_ignored: IfIgnored::Skip, ..read },
         })

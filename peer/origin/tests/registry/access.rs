@@ -2,7 +2,7 @@ use d7y_origin::Origin;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Seen, Turn};
 use tempfile::TempDir;
 
-use crate::{assert_reads, config, content, everything, impatient, kind, read, serving};
+use crate::{assert_reads, config, content, everything, kind, quick_retries, read, serving};
 
 const USER: &str = "user";
 const PASSWORD: &str = "hunter2";
@@ -208,6 +208,6 @@ async fn a_token_service_that_hangs_is_left() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let realm = format!("http://{}/token", silent.local_addr().unwrap());
     let (_registry, layer) = serving(Access::Realm(realm), 10).await;
-    let outcome = Origin::new(impatient()).unwrap().probe(&layer).await;
+    let outcome = Origin::new(quick_retries()).unwrap().probe(&layer).await;
     assert_eq!(kind(&outcome), "timeout Response");
 }

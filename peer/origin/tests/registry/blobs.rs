@@ -6,7 +6,7 @@ use d7y_types::Sha256Digest;
 use futures_util::future::join_all;
 
 use crate::scripted::NOBODY;
-use crate::{assert_reads, content, everything, impatient, kind, origin, read, serving};
+use crate::{assert_reads, content, everything, kind, origin, quick_retries, read, serving};
 
 const SIZE: usize = 1 << 20;
 const ALL: usize = usize::MAX;
@@ -170,7 +170,7 @@ async fn lengths() {
 
 #[tokio::test]
 async fn stalls() {
-    let origin = &Origin::new(impatient()).unwrap();
+    let origin = &Origin::new(quick_retries()).unwrap();
     let cases = [
         case("in the body, once", vec![Turn::Stall(1000)], "ok", 2),
         case("before the head, once", vec![Turn::StallHead], "ok", 2),
@@ -326,7 +326,7 @@ async fn nobody_there() {
 async fn a_read_that_is_dropped_while_it_waits_loses_nothing() {
     let (registry, layer) = serving(Access::Open, SIZE).await;
     registry.then([Turn::Stall(1000), Turn::Stall(1000)]);
-    let mut config = impatient();
+    let mut config = quick_retries();
     config.retry.attempts = 99.try_into().unwrap(); // one that is dropped before the head has come counts
     let mut stream = Origin::new(config).unwrap().open_blob(&layer, 0).await.unwrap();
     let mut received = Vec::new();

@@ -166,14 +166,17 @@ async fn silence_ends_with_an_error() {
     let with = |timeouts| Origin::new(OriginConfig { timeouts, ..config() }).unwrap().forwarder().unwrap();
     let short = Duration::from_millis(50);
     let no_head = Server::start(|it| file(it).after(usize::MAX));
-    let impatient = with(Timeouts { response: Some(short.into()), ..Timeouts::default() });
-    assert_eq!(get(&impatient, &no_head.url("/file")).await, "timeout Response");
+    let quick_retries = with(Timeouts { response: Some(short.into()), ..Timeouts::default() });
+    assert_eq!(get(&quick_retries, &no_head.url("/file")).await, "timeout Response");
     let no_body = Server::start(|it| file(it).stalled(10));
-    let (impatient, file) = (
+    let (quick_retries, file) = (
         with(Timeouts { idle: Some(short.into()), ..Timeouts::default() }),
         FileRef::new(no_body.url("/"), version(Some(BYTES))),
     );
-    assert_eq!(tokio::time::timeout(Duration::from_secs(20), read(&impatient, &file, PART)).await, Ok(None));
+    assert_eq!(
+        tokio::time::timeout(Duration::from_secs(20), read(&quick_retries, &file, PART)).await,
+        Ok(None)
+    );
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ fn origin() -> Origin {
 }
 
 /// For registries that stall; a busy machine must still be faster than this.
-fn impatient() -> OriginConfig {
+fn quick_retries() -> OriginConfig {
     let limit = Some(Duration::from_millis(700).into());
     let timeouts = Timeouts { response: limit, idle: limit, ..Timeouts::default() };
     OriginConfig { timeouts, ..config() }

@@ -8,7 +8,7 @@ use d7y_transfer::{FailureCode, Feeder, OpenStream, Opened, Opening, Region, Ser
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use crate::fake::{FRAME_BYTES, Fake, LIMIT, PATIENCE, Server, me, reference, serving, start, within};
+use crate::fake::{FRAME_BYTES, Fake, LIMIT, Server, TIMEOUT, me, reference, serving, start, within};
 use crate::raw::{self, FAILED, INDEX, OPEN, SEAL, STAGED, WORKING};
 use crate::wires::{Over, on_both_wires};
 
@@ -99,7 +99,7 @@ async fn pieces_larger_than_the_first_credit_come(over: Over) {
     for number in 0..3 {
         let frame = Region { length: 32 * FRAME_BYTES, ..fake.region(0) };
         feeder.send(Opening::Staged { number, record: [0; 40], frame }).await.unwrap();
-        assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
+        assert!(matches!(stream.next(TIMEOUT).await.unwrap(), Opened::Staged { .. }));
     }
 }
 
@@ -111,7 +111,7 @@ async fn pieces_that_the_disk_lost_use_up_no_credit(over: Over) {
         feeder.send(Opening::Staged { number, record: [0; 40], frame: fake.region(1) }).await.unwrap();
     }
     feeder.send(piece(&fake, 99)).await.unwrap();
-    assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { number: 99, .. }));
+    assert!(matches!(stream.next(TIMEOUT).await.unwrap(), Opened::Staged { number: 99, .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,7 +137,7 @@ async fn a_client_that_grants_nothing_is_cut_off_and_one_that_still_takes_is_not
 async fn distant(fake: &Arc<Fake>, round_trip: Duration) -> (Server, OpenStream) {
     let server = start(Over::Memory, fake, ServerLimits::default()).await;
     let address = server.address.at_distance(round_trip);
-    let stream = OpenStream::connect(address, &me(), &reference(), PATIENCE).await.unwrap();
+    let stream = OpenStream::connect(address, &me(), &reference(), TIMEOUT).await.unwrap();
     (server, stream)
 }
 
@@ -151,7 +151,7 @@ async fn a_distant_follower_has_32_mib_within_a_few_round_trips() {
     let began = Instant::now();
     let follow = async {
         for _ in 0..(32 << 20) / FRAME_BYTES {
-            assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
+            assert!(matches!(stream.next(TIMEOUT).await.unwrap(), Opened::Staged { .. }));
         }
     };
     tokio::select! {

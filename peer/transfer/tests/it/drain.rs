@@ -6,7 +6,7 @@ use bytes::Bytes;
 use d7y_transfer::{Opened, Opening, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::fake::{FRAME_BYTES, Fake, PACK, PATIENCE, Server, serving, within};
+use crate::fake::{FRAME_BYTES, Fake, PACK, Server, TIMEOUT, serving, within};
 use crate::raw::{self, BIND, FRAME, HOLDING};
 use crate::wires::{Over, on_both_wires};
 
@@ -110,7 +110,7 @@ async fn a_layer_that_is_being_opened_is_under_way_until_its_index_is(over: Over
     let index = async {
         assert!(server.under_way.strong_count() > 0);
         openings.send(Opening::Index(Bytes::from_static(b"index"))).await.unwrap();
-        let opened = stream.next(PATIENCE).await.unwrap();
+        let opened = stream.next(TIMEOUT).await.unwrap();
         assert!(matches!(&opened, Opened::Index(index) if **index == *b"index"), "{opened:?}");
     };
     tokio::join!(index, server.drain());

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::wires::{Endpoint, Over};
 
 /// Longer than anything here takes; a wait that reaches it has failed.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// A time-out under test, which only a paused clock reaches.
 pub const LIMIT: Duration = Duration::from_secs(8);
 pub const LAYER: Sha256Digest = Sha256Digest([7; 32]);
@@ -154,7 +154,7 @@ pub async fn serving(over: Over, chunks: u32) -> (Arc<Fake>, Server) {
 
 impl Server {
     pub async fn open(&self) -> OpenStream {
-        OpenStream::connect(self.at(), &me(), &reference(), PATIENCE).await.unwrap()
+        OpenStream::connect(self.at(), &me(), &reference(), TIMEOUT).await.unwrap()
     }
 
     /// A client that has bound [`PACK`] and received its bitmap.
@@ -186,7 +186,7 @@ pub struct Fetching {
 
 impl Fetching {
     pub async fn connect(address: Endpoint) -> Self {
-        let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
+        let (client, connection) = Client::connect(address, &me(), TIMEOUT).await.unwrap();
         let (send, events) = mpsc::channel(16);
         let ended = tokio::spawn(async move { connection.run(&send, |event, _| event).await });
         Self { client, events, ended }
@@ -202,7 +202,7 @@ impl Fetching {
 }
 
 pub async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.expect("it happens in time")
+    tokio::time::timeout(TIMEOUT, work).await.expect("it happens in time")
 }
 
 pub async fn until(holds: impl Fn() -> bool) {

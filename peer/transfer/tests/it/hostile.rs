@@ -3,7 +3,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::fake::{
-    Fake, Fetching, LIMIT, PACK, PATIENCE, UNKNOWN, me, reference, serving, start, until, within,
+    Fake, Fetching, LIMIT, PACK, TIMEOUT, UNKNOWN, me, reference, serving, start, until, within,
 };
 use crate::raw::{self, BIND, CREDIT, FOLLOWING, FRAME, GET, HAVE, HELLO, HOLDING, MISSING, OPEN, VERSION};
 use crate::wires::{Endpoint, Over, accept, on_both_wires};
@@ -48,7 +48,7 @@ async fn clients_that_break_the_rules_are_cut_off(over: Over) {
     for (what, bytes) in cases {
         let mut socket = raw::greeted(&server.address).await;
         socket.write_all(bytes).await.unwrap();
-        let cut = tokio::time::timeout(PATIENCE, raw::drain(&mut socket)).await;
+        let cut = tokio::time::timeout(TIMEOUT, raw::drain(&mut socket)).await;
         assert!(cut.is_ok(), "{what} was borne");
     }
     Fetching::connect(server.at()).await;
@@ -100,7 +100,7 @@ async fn connections_over_the_limit_are_closed_and_room_comes_back(over: Over) {
     let mut second = server.address.narrow().await.unwrap();
     assert_eq!(raw::drain(&mut second).await, 0);
     drop(first);
-    within(async { while Client::connect(server.at(), &me(), PATIENCE).await.is_err() {} }).await;
+    within(async { while Client::connect(server.at(), &me(), TIMEOUT).await.is_err() {} }).await;
 }
 
 /// 4,096 of them shut the port to everybody.
@@ -117,7 +117,7 @@ async fn who_greets_and_asks_for_nothing_does_not_stay_and_one_address_leaves_ro
         raw::drain(&mut socket).await;
         assert_eq!(began.elapsed(), LIMIT);
     }
-    within(async { while Client::connect(server.at(), &me(), PATIENCE).await.is_err() {} }).await;
+    within(async { while Client::connect(server.at(), &me(), TIMEOUT).await.is_err() {} }).await;
 }
 
 /// Neither bits, nor haves, nor frames pile up for a client that takes nothing, and it does not stay.
@@ -187,7 +187,7 @@ async fn cve_2025_59351_parents_that_break_the_rules_are_left(over: Over) {
     ];
     for (what, bytes) in cases {
         let address = parent(over, [raw::hello(), bytes.clone()].concat()).await;
-        let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
+        let (client, connection) = Client::connect(address, &me(), TIMEOUT).await.unwrap();
         assert!(client.bind_with(PACK, None));
         // Asked twice, as when the first request is overdue.
         assert!(
@@ -211,7 +211,7 @@ async fn unprocessed_events_of_a_parent_are_bounded_in_bytes() {
     ];
     for (what, message, sent, most) in cases {
         let address = parent(Over::Memory, [raw::hello(), message.repeat(sent)].concat()).await;
-        let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
+        let (client, connection) = Client::connect(address, &me(), TIMEOUT).await.unwrap();
         assert!(client.bind_with(PACK, None) && client.get_for(None, PACK, Lane::Demand, &[3; 3]));
         let (events, mut received) = tokio::sync::mpsc::channel(sent);
         tokio::spawn(async move { connection.run(&events, |event, reservation| (event, reservation)).await });
@@ -258,15 +258,15 @@ async fn openings_that_break_the_rules_are_left(over: Over) {
     ];
     for (what, bytes) in cases {
         let address = parent(over, [raw::hello(), bytes.clone()].concat()).await;
-        let mut stream = OpenStream::connect(address, &me(), &reference(), PATIENCE).await.unwrap();
-        let opened = stream.next(PATIENCE).await;
+        let mut stream = OpenStream::connect(address, &me(), &reference(), TIMEOUT).await.unwrap();
+        let opened = stream.next(TIMEOUT).await;
         assert!(matches!(opened, Err(ClientError::Wire(_, WireError::Protocol(_)))), "{what}: {opened:?}");
     }
 }
 
 async fn greetings_that_fail_say_why(over: Over) {
     let me = me();
-    let connect = |address| Client::connect(address, &me, PATIENCE);
+    let connect = |address| Client::connect(address, &me, TIMEOUT);
     let newer = parent(over, raw::message(HELLO, 0, [0, VERSION + 1], b"newer")).await;
     let error = connect(newer).await.unwrap_err();
     assert!(
@@ -286,7 +286,7 @@ async fn a_parent_that_is_or_falls_silent_is_left() {
     let error = Client::connect(parent(Over::Memory, Vec::new()).await, &me(), LIMIT).await.unwrap_err();
     assert!(matches!(error, ClientError::Timeout(_)), "{error:?}");
     let address = parent(Over::Memory, raw::hello()).await;
-    let mut stream = OpenStream::connect(address, &me(), &reference(), PATIENCE).await.unwrap();
+    let mut stream = OpenStream::connect(address, &me(), &reference(), TIMEOUT).await.unwrap();
     let opened = stream.next(LIMIT).await;
     assert!(matches!(opened, Err(ClientError::Timeout(_))), "{opened:?}");
     assert_eq!(began.elapsed(), 2 * LIMIT);
@@ -303,7 +303,7 @@ async fn frames_that_complete_nothing_are_no_sign_of_life() {
                 tokio::time::sleep(LIMIT / 3).await;
             }
         });
-        let mut stream = OpenStream::connect(address, &me(), &reference(), PATIENCE).await.unwrap();
+        let mut stream = OpenStream::connect(address, &me(), &reference(), TIMEOUT).await.unwrap();
         let opened = within(stream.next(LIMIT)).await;
         assert!(matches!(opened, Err(ClientError::Timeout(_))), "{opened:?}");
     }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::fake::{FRAME_BYTES, Fetching, PACK, PATIENCE, Server, me, reference, serving};
+use crate::fake::{FRAME_BYTES, Fetching, PACK, Server, TIMEOUT, me, reference, serving};
 use crate::raw;
 use crate::wires::{Endpoint, Over};
 
@@ -95,7 +95,7 @@ impl Network {
     }
 
     async fn fetching(&self) -> Fetching {
-        let (client, connection) = Client::connect(self.clone(), &me(), PATIENCE).await.unwrap();
+        let (client, connection) = Client::connect(self.clone(), &me(), TIMEOUT).await.unwrap();
         let connection = connection.widened(&ParentWidth::new(me()), self.clone());
         let (send, events) = mpsc::channel(16);
         let ended = tokio::spawn(async move { connection.run(&send, |event, _| event).await });
@@ -188,7 +188,7 @@ async fn a_slow_link_keeps_one_connection() {
 async fn staged_pieces_and_their_seals_keep_their_order() {
     let (fake, server) = serving(Over::Memory, CHUNKS).await;
     let (network, openings, began) = (Network::new(&server, 8.0, 32.0), fake.will_open(), Instant::now());
-    let mut stream = OpenStream::connect(network.clone(), &me(), &reference(), PATIENCE).await.unwrap();
+    let mut stream = OpenStream::connect(network.clone(), &me(), &reference(), TIMEOUT).await.unwrap();
     stream.widen(&ParentWidth::new(me()), network.clone());
     let send = async {
         for number in 0..CHUNKS {
@@ -201,7 +201,7 @@ async fn staged_pieces_and_their_seals_keep_their_order() {
     };
     let receive = async {
         for expected in 0..CHUNKS {
-            let (piece, seal) = (stream.next(PATIENCE).await.unwrap(), stream.next(PATIENCE).await.unwrap());
+            let (piece, seal) = (stream.next(TIMEOUT).await.unwrap(), stream.next(TIMEOUT).await.unwrap());
             assert!(matches!(piece, Opened::Staged { frame, .. } if frame[..4] == expected.to_le_bytes()));
             assert!(matches!(seal, Opened::Seal { pieces, .. } if pieces == expected + 1));
         }
@@ -209,7 +209,7 @@ async fn staged_pieces_and_their_seals_keep_their_order() {
     tokio::join!(send, receive);
     assert!(rate_since(began) > 22.0, "{} MB/s", rate_since(began));
     openings.send(Opening::Index("index".into())).await.unwrap();
-    assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Index(index) if index == "index"));
+    assert!(matches!(stream.next(TIMEOUT).await.unwrap(), Opened::Index(index) if index == "index"));
 }
 
 /// Relays 100 MB of a file that arrive at `rate`, after 6 MB that the follower has missed. Returns the share that joined connections carry.
@@ -220,7 +220,7 @@ async fn relay(flow: f64, link: f64, rate: f64) -> f64 {
     let (network, openings) = (Network::new(&server, flow, link), fake.will_open());
     let file = serde_json::json!({ "url": "http://origin.test/model", "version": d7y_types::FileVersion::default() });
     let file = Open::new(serde_json::from_value::<d7y_types::FileRef>(file).unwrap());
-    let mut stream = OpenStream::connect(network.clone(), &me(), &file, PATIENCE).await.unwrap();
+    let mut stream = OpenStream::connect(network.clone(), &me(), &file, TIMEOUT).await.unwrap();
     stream.widen(&ParentWidth::new(me()), network.clone());
     let send = async {
         let (began, length) = (Instant::now(), FRAME_BYTES * 8);
@@ -233,7 +233,7 @@ async fn relay(flow: f64, link: f64, rate: f64) -> f64 {
     };
     let receive = async {
         for _ in 0..PIECES {
-            assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
+            assert!(matches!(stream.next(TIMEOUT).await.unwrap(), Opened::Staged { .. }));
         }
     };
     tokio::join!(send, receive);
@@ -264,7 +264,7 @@ async fn line(followers: usize, tells_width: bool) -> f64 {
         let (fake, server) = serving(Over::Memory, 16).await;
         let (network, openings) = (Network::new(&server, 3.0, 16.0), fake.will_open());
         servers.push(server);
-        let mut stream = OpenStream::connect(network.clone(), &me(), &file, PATIENCE).await.unwrap();
+        let mut stream = OpenStream::connect(network.clone(), &me(), &file, TIMEOUT).await.unwrap();
         stream.widen(&ParentWidth::new(me()), network);
         let (received, next) = mpsc::unbounded_channel();
         let mut widths = std::mem::replace(&mut arrived, next);
@@ -282,7 +282,7 @@ async fn line(followers: usize, tells_width: bool) -> f64 {
         });
         tokio::spawn(async move {
             for _ in 0..PIECES {
-                assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
+                assert!(matches!(stream.next(TIMEOUT).await.unwrap(), Opened::Staged { .. }));
                 received.send(stream.width()).unwrap();
             }
         });

@@ -14,7 +14,7 @@ use d7y_transfer::{
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use crate::fake::{Fake, LIMIT, PATIENCE, me, reference, serving, start, within};
+use crate::fake::{Fake, LIMIT, TIMEOUT, me, reference, serving, start, within};
 use crate::raw::{self, HELLO, INDEX_END, OPEN, SEAL, VERSION, WORKING};
 use crate::wires::{Endpoint, Over, accept, on_both_wires};
 
@@ -63,12 +63,12 @@ impl Node {
     }
 
     async fn open(&self, open: &Open, key: Option<AccessKey>) -> OpenStream {
-        self.pool.open(self.parent.clone(), open, key, PATIENCE).await.unwrap()
+        self.pool.open(self.parent.clone(), open, key, TIMEOUT).await.unwrap()
     }
 
     /// Expects the index as the next answer, and keeps the connection.
     async fn finish(&self, mut stream: OpenStream) -> Bytes {
-        let answer = stream.next(PATIENCE).await.unwrap();
+        let answer = stream.next(TIMEOUT).await.unwrap();
         let Opened::Index(index) = answer else { panic!("{answer:?}") };
         self.pool.keep(stream).await;
         index
@@ -105,7 +105,7 @@ async fn openings_share_one_connection(over: Over) {
         let mut stream = node.open(&reference(), None).await;
         let piece = Opening::Staged { number: 0, record: [file; 40], frame: fake.region(file.into()) };
         feeder.send(piece).await.unwrap();
-        let piece = stream.next(PATIENCE).await.unwrap();
+        let piece = stream.next(TIMEOUT).await.unwrap();
         assert!(matches!(&piece, Opened::Staged { frame, .. } if frame[0] == file), "{piece:?}");
         feeder.send(Opening::Index(vec![file].into())).await.unwrap();
         assert_eq!(&**stream.peer_id(), "seed-1");
@@ -136,7 +136,7 @@ async fn an_unfinished_opening_is_not_reused(over: Over) {
     let (node, feeder) = (Node::new(server.at(), LONG), fake.will_open());
     let mut stream = node.open(&reference(), None).await;
     feeder.send(Opening::Working).await.unwrap();
-    stream.next(PATIENCE).await.unwrap();
+    stream.next(TIMEOUT).await.unwrap();
     node.pool.keep(stream).await;
     within(feeder.closed()).await;
     node.get(&fake, &reference(), None).await;
@@ -166,7 +166,7 @@ async fn late_frames_do_not_reach_the_next_opening(over: Over) {
     let (node, mut socket) = idle(over, LONG).await;
     let late = raw::message(SEAL, 0, [0, 1], &[0; 96]);
     socket.write_all(&[late, servers_hello(), raw::header(WORKING, 0, [0; 3])].concat()).await.unwrap();
-    let first = node.open(&reference(), None).await.next(PATIENCE).await.unwrap();
+    let first = node.open(&reference(), None).await.next(TIMEOUT).await.unwrap();
     assert!(matches!(first, Opened::Working), "{first:?}");
 }
 
@@ -207,14 +207,14 @@ async fn an_idle_connection_leaves_its_place_to_others(over: Over) {
     node.get(&fake, &reference(), None).await;
     let _other = within(async {
         loop {
-            if let Ok(other) = Client::connect(server.at(), &me(), PATIENCE).await {
+            if let Ok(other) = Client::connect(server.at(), &me(), TIMEOUT).await {
                 break other;
             }
         }
     })
     .await;
     // Reuse needs a place again.
-    assert!(node.pool.open(node.parent.clone(), &reference(), None, PATIENCE).await.is_err());
+    assert!(node.pool.open(node.parent.clone(), &reference(), None, TIMEOUT).await.is_err());
 }
 
 async fn an_idle_connection_does_not_delay_a_stop(over: Over) {

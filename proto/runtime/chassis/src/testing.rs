@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::spans::{OtlpConfig, TracingConfig};
 
 /// Longer than anything that is waited for here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A span as it was sent.
 #[derive(Debug, Clone)]
@@ -82,7 +82,7 @@ impl Collector {
         enough: impl Fn(&[Received]) -> bool,
     ) -> Result<Vec<Received>, Vec<Received>> {
         let mut received = self.received.subscribe();
-        match tokio::time::timeout(PATIENCE, received.wait_for(|spans| enough(spans))).await {
+        match tokio::time::timeout(TIMEOUT, received.wait_for(|spans| enough(spans))).await {
             Ok(Ok(spans)) => Ok(spans.clone()),
             _ => Err(self.received()),
         }

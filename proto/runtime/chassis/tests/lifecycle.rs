@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Far above what any of these tests needs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn tasks(drain_ms: u64, stop_ms: u64) -> Tasks {
     Tasks::new(Shutdown::new(ShutdownConfig {
@@ -23,7 +23,7 @@ fn tasks(drain_ms: u64, stop_ms: u64) -> Tasks {
 }
 
 async fn finish(tasks: &Tasks) -> Result<(), TaskFailure> {
-    tokio::time::timeout(PATIENCE, tasks.finish()).await.expect("finish has deadlines of its own")
+    tokio::time::timeout(TIMEOUT, tasks.finish()).await.expect("finish has deadlines of its own")
 }
 
 async fn fail() -> Result<(), std::io::Error> {
@@ -116,7 +116,7 @@ async fn get(address: std::net::SocketAddr, request: &str) -> String {
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
-    tokio::time::timeout(PATIENCE, exchange).await.unwrap()
+    tokio::time::timeout(TIMEOUT, exchange).await.unwrap()
 }
 
 #[tokio::test]
@@ -158,14 +158,14 @@ async fn metrics_and_health_answer_until_the_tasks_stop() {
     });
     assert!(get(address, healthy).await.ends_with("draining\n"), "served during the drain");
     drop(guard);
-    tokio::time::timeout(PATIENCE, finishing).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, finishing).await.unwrap().unwrap().unwrap();
     // A child that a neighbouring test has forked holds the listener too, until its exec.
     let closed = async {
         while TcpStream::connect(address).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, closed).await.expect("closed after the stop");
+    tokio::time::timeout(TIMEOUT, closed).await.expect("closed after the stop");
 }
 
 /// Not a test of its own: the process that `a_second_signal_ends_the_process_at_once` starts.

@@ -18,7 +18,7 @@ const DAEMON: Daemon = Daemon {
     actions: &[],
 };
 /// Far above what any of these tests needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Started {
     spans: Spans,
@@ -37,7 +37,7 @@ fn start(address: SocketAddr) -> Started {
 impl Started {
     async fn finish(&self) {
         self.tasks.shutdown().begin("the test is over");
-        tokio::time::timeout(PATIENCE, self.tasks.finish()).await.expect("flushes have deadlines").unwrap();
+        tokio::time::timeout(TIMEOUT, self.tasks.finish()).await.expect("flushes have deadlines").unwrap();
     }
 
     fn count(&self, name: &str) -> u64 {

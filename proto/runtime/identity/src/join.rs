@@ -30,7 +30,7 @@ const EXPORTED_FOR: &[u8] = b"EXPORTER-d7y-join";
 const MAX_APPLICATION_BYTES: u32 = 4 << 10;
 const MAX_ANSWER_BYTES: u32 = 64 << 10;
 /// For name, connection, handshake and answer together.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// So that scanners for leaked secrets, and people, know it when they see it.
 const TOKEN_PREFIX: &str = "d7yj_";
 /// Marks [`Application::token`] as the token of a Kubernetes service account.
@@ -171,7 +171,7 @@ pub(crate) async fn apply(
         send(&mut stream, &Signed { application, signature }).await?;
         receive::<Result<Admission, String>>(&mut stream, MAX_ANSWER_BYTES).await
     };
-    let answer = tokio::time::timeout(PATIENCE, asking).await.map_err(io::Error::from).flatten();
+    let answer = tokio::time::timeout(TIMEOUT, asking).await.map_err(io::Error::from).flatten();
     answer.map_err(|error| JoinError::Unreachable(manager.to_owned(), error))?.map_err(JoinError::Refused)
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use d7y_fuse::{Filesystem, FuseDevice, Privileges, Session, Start, mounts};
 
 /// How long anything in these tests may take.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const THREADS: NonZeroUsize = NonZeroUsize::new(2).unwrap();
 
 pub fn require_root() {
@@ -107,7 +107,7 @@ pub fn background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 impl<T> Pending<T> {
     pub fn result(self) -> T {
-        self.0.recv_timeout(PATIENCE).expect("ends within the test's patience")
+        self.0.recv_timeout(TIMEOUT).expect("ends within the test's patience")
     }
 
     pub fn is_pending(&self) -> bool {
@@ -116,7 +116,7 @@ impl<T> Pending<T> {
 }
 
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "{what}");
         std::thread::sleep(Duration::from_millis(1));

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use d7y_fuse::{Errno, FileKind, NodeId, Privileges, mounts};
 use d7y_types::ByteRange;
 
-use crate::mounted::{Mounted, PATIENCE, background, pattern, wait_until};
+use crate::mounted::{Mounted, TIMEOUT, background, pattern, wait_until};
 use crate::tree::{Body, Node, Tree};
 
 const LARGE_BYTES: usize = (3 << 20) + 4097;
@@ -202,7 +202,7 @@ fn a_reply_kept_and_sent_from_elsewhere() {
     let path = mounted.path("late");
     let reader = background(move || fs::read(path).unwrap());
 
-    let (range, reply) = kept.recv_timeout(PATIENCE).unwrap();
+    let (range, reply) = kept.recv_timeout(TIMEOUT).unwrap();
     assert!(fs::read_dir(&mounted.target).is_ok(), "others are served meanwhile");
     assert_eq!(range.offset, 0);
     wait_until("only the read is open", || mounted.session.counters().unanswered == 1);

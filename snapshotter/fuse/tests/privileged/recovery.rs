@@ -12,7 +12,7 @@ use std::time::Duration;
 use d7y_fuse::{FuseDevice, NodeId, Privileges, ReadReply, Session, SessionEnd, Start, Stopped, mounts};
 use d7y_types::ByteRange;
 
-use crate::mounted::{Mounted, PATIENCE, THREADS, Unserved, background, pattern, wait_until};
+use crate::mounted::{Mounted, THREADS, TIMEOUT, Unserved, background, pattern, wait_until};
 use crate::tree::{Node, Tree};
 
 const FILE_BYTES: usize = 300_000;
@@ -145,7 +145,7 @@ fn a_kernel_that_does_not_resend_keeps_no_successor_from_serving() {
     let device = FuseDevice::from_fd(refuses).unwrap();
     let session = Session::start(device, Arc::new(serving_tree()), Start::Attached, THREADS).unwrap();
     assert_eq!(session.ended(), None);
-    let stopped = session.stop(PATIENCE);
+    let stopped = session.stop(TIMEOUT);
     assert_eq!(stopped, Stopped { unanswered: 0, busy_threads: 0 });
 }
 
@@ -157,7 +157,7 @@ fn stopping_leaves_what_is_unanswered_to_the_successor() {
     let parked = FuseDevice::from_fd(first.duplicate().unwrap()).unwrap();
     let path = target.join("file");
     let reader = background(move || fs::read(path));
-    let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
+    let (_, reply) = kept.recv_timeout(TIMEOUT).unwrap();
 
     let stopped = first.stop(Duration::from_secs(1));
     assert!(stopped.unanswered >= 1 && stopped.busy_threads == 0, "{stopped:?}");
@@ -167,7 +167,7 @@ fn stopping_leaves_what_is_unanswered_to_the_successor() {
 
     let second = Session::start(parked, Arc::new(serving_tree()), Start::Attached, THREADS).unwrap();
     assert!(reader.result().unwrap() == pattern(FILE_BYTES));
-    assert_eq!(second.stop(PATIENCE), Stopped { unanswered: 0, busy_threads: 0 });
+    assert_eq!(second.stop(TIMEOUT), Stopped { unanswered: 0, busy_threads: 0 });
 }
 
 #[test]
@@ -180,9 +180,9 @@ fn stopping_finishes_what_was_taken() {
     fs::read(mounted.path("other")).unwrap();
     let path = mounted.path("file");
     let reader = background(move || fs::read(path).unwrap());
-    let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
+    let (_, reply) = kept.recv_timeout(TIMEOUT).unwrap();
     std::thread::scope(|scope| {
-        let stopping = scope.spawn(|| mounted.session.stop(PATIENCE));
+        let stopping = scope.spawn(|| mounted.session.stop(TIMEOUT));
         wait_until("the threads end", || mounted.session.ended().is_some());
         reply.data(b"last");
         assert_eq!(stopping.join().unwrap(), Stopped { unanswered: 0, busy_threads: 0 });
@@ -213,7 +213,7 @@ fn hand_over_under_load() {
         let reads = session.counters().reads;
         wait_until("the reader gets on", || session.counters().reads > reads + 2);
         let next = FuseDevice::from_fd(session.duplicate().unwrap()).unwrap();
-        assert_eq!(session.stop(PATIENCE), Stopped { unanswered: 0, busy_threads: 0 });
+        assert_eq!(session.stop(TIMEOUT), Stopped { unanswered: 0, busy_threads: 0 });
         session = Session::start(next, Arc::new(serving_tree()), Start::Attached, THREADS).unwrap();
     }
     drop(stop);
@@ -235,7 +235,7 @@ fn an_abort_frees_the_readers() {
     let mounted = Mounted::container(Tree::with("file", file));
     let path = mounted.path("file");
     let reader = background(move || fs::read(path));
-    let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
+    let (_, reply) = kept.recv_timeout(TIMEOUT).unwrap();
     crate::abort::abort_connection(&mounted.target).unwrap();
     assert!(reader.result().is_err());
     let end = mounted.session.wait();

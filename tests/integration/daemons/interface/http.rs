@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::facts::Facts;
 use crate::daemon::Daemon;
-use crate::running::{PATIENCE, Running};
+use crate::running::{Running, TIMEOUT};
 
 /// A loopback address that only the metrics listener uses, so that it can be told from the daemon's other listeners.
 const HOST: [u8; 4] = [127, 0, 0, 2];
@@ -52,7 +52,7 @@ fn listener(pid: u32) -> SocketAddr {
 /// Returns the head and the body of the response, whatever its status.
 fn get(address: SocketAddr, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::cluster::{FROM_ORIGIN, Knows, Layer, NOBODY, Peer, Scheduler, requests, seeds_setting};
-use crate::running::PATIENCE;
+use crate::running::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn c11_first_reads_after_a_restart_wait_for_no_stopped_scheduler() {
@@ -48,7 +48,7 @@ async fn c12_a_layer_whose_first_reader_has_hung_up_has_parents_for_the_next() {
     let node = node.restart();
     let first = node.another_client();
     tokio::select! {
-        read = first.ensure_range(layer.reference.task(), ByteRange::new(0, 1), PATIENCE) => panic!("{read:?}"),
+        read = first.ensure_range(layer.reference.task(), ByteRange::new(0, 1), TIMEOUT) => panic!("{read:?}"),
         () = node.wait_for("d7y_peer_waiting_reads", 1) => {}
     }
     drop(first);
@@ -87,6 +87,6 @@ async fn greet(seed: SocketAddr) -> Option<TcpStream> {
     let mut stream = socket.connect(seed).await.ok()?;
     stream.write_all(&HELLO).await.ok()?;
     let mut answer = [0; HELLO.len()];
-    tokio::time::timeout(PATIENCE, stream.read_exact(&mut answer)).await.unwrap().ok()?;
+    tokio::time::timeout(TIMEOUT, stream.read_exact(&mut answer)).await.unwrap().ok()?;
     Some(stream)
 }

@@ -17,10 +17,10 @@ use tempfile::TempDir;
 use super::layer::TestLayer;
 use crate::daemon::{PEER, SCHEDULER};
 use crate::obstacles::free_address;
-use crate::running::{PATIENCE, Running, get};
+use crate::running::{Running, TIMEOUT, get};
 
 /// For a peer that is to read the origin itself when its cluster fails it.
-pub const IMPATIENT: &str = "fetch.originFallbackAfter=2s";
+pub const QUICK_FALLBACK: &str = "fetch.originFallbackAfter=2s";
 /// For a test of one copy, which has to hold with the default.
 pub const DEFAULT_FALLBACK: &str = "fetch.originFallbackAfter=10s";
 /// For a peer whose own retries are not to hide a fault of the registry.
@@ -113,7 +113,7 @@ impl Peer {
     }
 
     pub async fn open<'a>(&self, layer: &'a Layer) -> Device<'a> {
-        let opened = self.client.open_layer(&layer.reference, PATIENCE).await.expect("the layer is opened");
+        let opened = self.client.open_layer(&layer.reference, TIMEOUT).await.expect("the layer is opened");
         Device { layer, path: opened.device_path.into() }
     }
 
@@ -121,7 +121,7 @@ impl Peer {
     pub async fn read(&self, device: &Device<'_>, files: Range<usize>) {
         let wanted = &device.layer.content.device[files.start * FILE_BYTES..files.end * FILE_BYTES];
         let range = ByteRange::new((files.start * FILE_BYTES) as u64, wanted.len() as u64);
-        let ensured = self.client.ensure_range(device.layer.reference.task(), range, PATIENCE).await;
+        let ensured = self.client.ensure_range(device.layer.reference.task(), range, TIMEOUT).await;
         ensured.unwrap_or_else(|error| panic!("files {files:?} are not read: {error}"));
         let mut found = vec![0; wanted.len()];
         File::open(&device.path).unwrap().read_exact_at(&mut found, range.offset).unwrap();
@@ -199,7 +199,7 @@ pub fn seeds_setting(seeds: &[SocketAddr]) -> String {
 
 /// Lets the test's other futures run meanwhile.
 pub async fn until(what: &str, is_there: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_there() {
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;

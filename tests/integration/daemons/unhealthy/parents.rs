@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use nix::sys::signal::Signal;
 
 use super::cluster::{
-    FROM_ORIGIN, IMPATIENT, Knows, Layer, NOBODY, ONE_ATTEMPT, Peer, Scheduler, requests, until,
+    FROM_ORIGIN, Knows, Layer, NOBODY, ONE_ATTEMPT, Peer, QUICK_FALLBACK, Scheduler, requests, until,
 };
 use super::liar::{Liar, Lie};
 
@@ -22,7 +22,7 @@ async fn c4_a_layer_that_a_seed_calls_corrupt_is_left_to_containerd() {
     let node = Peer::node("node", knows, &[]).await;
     // As many as make the seed sure.
     registry.then(vec![Turn::Flip(5000); 2]);
-    let refused = node.client.open_layer(&layer.reference, crate::running::PATIENCE).await.unwrap_err();
+    let refused = node.client.open_layer(&layer.reference, crate::running::TIMEOUT).await.unwrap_err();
     assert_eq!(refused.reason(), d7y_proto::local::Reason::BadReply);
     assert_eq!((seed.metric(BAD_REPLIES), node.metric(BAD_REPLIES)), (2, 0));
     assert_eq!((requests(&registry), node.metric(FROM_ORIGIN)), (2, 0));
@@ -33,7 +33,7 @@ async fn c5_a_parent_that_sends_what_is_no_layer_is_asked_once_and_so_is_the_reg
     for lie in [Lie::Rotten, Lie::Repeated, Lie::Endless] {
         let (registry, liar) =
             (FakeRegistry::start().await, Liar::start(lie.clone(), Identity::unencrypted("liar")).await);
-        let node = Peer::node("node", Knows::Seeds(&[liar.address]), &[IMPATIENT]).await;
+        let node = Peer::node("node", Knows::Seeds(&[liar.address]), &[QUICK_FALLBACK]).await;
         node.pull(&Layer::push(&registry, 1)).await;
         assert_eq!((liar.openings(), requests(&registry)), (1, 1), "{lie:?}");
     }
@@ -41,7 +41,7 @@ async fn c5_a_parent_that_sends_what_is_no_layer_is_asked_once_and_so_is_the_reg
 
 #[tokio::test(flavor = "multi_thread")]
 async fn c6_one_rotten_frame_at_the_only_seed_holds_up_one_chunk_until_the_seed_has_mended_it() {
-    let (registry, layer, seed) = Peer::seed_with(20, &[IMPATIENT, ONE_ATTEMPT]).await;
+    let (registry, layer, seed) = Peer::seed_with(20, &[QUICK_FALLBACK, ONE_ATTEMPT]).await;
     let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[]).await;
     let device = node.open(&layer).await;
     seed.rot_first_frame(&layer);
@@ -84,7 +84,7 @@ async fn c8_when_the_only_seed_is_stopped_or_killed_the_node_reads_the_registry_
     const BEFORE: Duration = Duration::from_secs(20);
     let check = async |signal: Signal| {
         let (registry, layer, seed) = Peer::seed_with(20, &[]).await;
-        let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[IMPATIENT]).await;
+        let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[QUICK_FALLBACK]).await;
         let device = node.open(&layer).await;
         node.read(&device, 0..1).await;
         seed.signal(signal);

@@ -7,16 +7,16 @@ use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use futures_util::future::join_all;
 
 use super::cluster::{
-    DEFAULT_FALLBACK, FROM_ORIGIN, IMPATIENT, Knows, Layer, NOBODY, ONE_ATTEMPT, Peer, Scheduler, requests,
-    until,
+    DEFAULT_FALLBACK, FROM_ORIGIN, Knows, Layer, NOBODY, ONE_ATTEMPT, Peer, QUICK_FALLBACK, Scheduler,
+    requests, until,
 };
-use crate::running::PATIENCE;
+use crate::running::TIMEOUT;
 
 /// A node that has the layer's index and none of its chunks: the seed that had them was killed.
 async fn left_alone_with(layer: &Layer) -> Peer {
     let seed = Peer::seed("seed", NOBODY, &[]).await;
     seed.open(layer).await;
-    let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[IMPATIENT]).await;
+    let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[QUICK_FALLBACK]).await;
     node.open(layer).await;
     node
 }
@@ -113,7 +113,7 @@ async fn c13_a_wrong_registry_in_one_opening_fails_no_other_node() {
     let knows = Knows::Seeds(&[seed.address]);
     let (misled, honest) = (Peer::node("misled", knows, &[]).await, Peer::node("honest", knows, &[]).await);
     wrong.always(Turn::status(404));
-    misled.client.open_layer(&Layer::push(&wrong, 10).reference, PATIENCE).await.unwrap_err();
+    misled.client.open_layer(&Layer::push(&wrong, 10).reference, TIMEOUT).await.unwrap_err();
     honest.pull(&Layer::push(&right, 10)).await;
     assert_eq!((requests(&right), honest.metric(FROM_ORIGIN)), (1, 0), "the seed reads it");
 }
@@ -121,7 +121,7 @@ async fn c13_a_wrong_registry_in_one_opening_fails_no_other_node() {
 /// Opens the layer, whatever comes of it.
 fn ask_for(node: &Peer, layer: &Layer) {
     let (client, reference) = (node.client.clone(), layer.reference.clone());
-    tokio::spawn(async move { client.open_layer(&reference, PATIENCE).await });
+    tokio::spawn(async move { client.open_layer(&reference, TIMEOUT).await });
 }
 
 fn layers_asked_for(registry: &FakeRegistry) -> usize {

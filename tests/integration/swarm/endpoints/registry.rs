@@ -11,13 +11,13 @@ use super::scripted::{Door, Message, Scripted};
 
 async fn mirror(registry: &Scripted) -> Door {
     let sections = json!({"mirror": {"defaultRegistry": registry.address}});
-    let impatient = RetryConfig {
+    let with_quick_fallback = RetryConfig {
         attempts: NonZeroU32::MIN,
         max_retry_after: Duration::from_millis(1).into(),
         max_quota_wait: Duration::ZERO.into(),
         ..RetryConfig::default()
     };
-    Door::open_with(sections, |config| config.origin.retry = impatient).await
+    Door::open_with(sections, |config| config.origin.retry = with_quick_fallback).await
 }
 
 pub fn digest(blob: &str) -> String {

@@ -9,10 +9,10 @@ use crate::rig::until;
 async fn pull_with_blob(node: &Peer, layer: &LayerRef) {
     let (manifest_digest, layers) = (layer.digest.0.to_vec(), vec![layer_to_wire(layer)]);
     let image = OpenImage { manifest_digest, layers, wants_blobs: true, ..OpenImage::default() };
-    node.client.open_image(image, PATIENCE).await.unwrap();
-    node.client.open_layer(layer, PATIENCE).await.unwrap();
+    node.client.open_image(image, TIMEOUT).await.unwrap();
+    node.client.open_layer(layer, TIMEOUT).await.unwrap();
     let mut blob = Vec::new();
-    node.client.read_blob(layer, PATIENCE).await.unwrap().read_to_end(&mut blob).await.unwrap();
+    node.client.read_blob(layer, TIMEOUT).await.unwrap().read_to_end(&mut blob).await.unwrap();
     assert_eq!(blob.len() as u64, layer.size);
 }
 
@@ -28,7 +28,7 @@ async fn a_preheat_keeps_blobs_once_a_node_has_wanted_one() {
     site.assert_ends(site.preheat(&name, "single-seed").await, "SUCCESS").await;
     for (layer, _) in &layers {
         let blob = FileRef::of_blob(layer).task().to_string();
-        let is_kept = async || seed.client.tasks(PATIENCE).await.unwrap().iter().any(|task| task.id == blob);
+        let is_kept = async || seed.client.tasks(TIMEOUT).await.unwrap().iter().any(|task| task.id == blob);
         until("the seed has the blob", is_kept).await;
         pull_with_blob(&node, layer).await;
     }
@@ -44,11 +44,11 @@ async fn a_blob_that_is_not_what_its_digest_says_is_not_kept() {
     layer.change(&registry, &wrong);
     let (manifest_digest, layers) = (wrong.digest.0.to_vec(), vec![layer_to_wire(&wrong)]);
     let image = OpenImage { manifest_digest, layers, wants_blobs: true, ..OpenImage::default() };
-    seed.client.open_image(image, PATIENCE).await.unwrap();
-    seed.client.open_layer(&wrong, PATIENCE).await.unwrap_err();
+    seed.client.open_image(image, TIMEOUT).await.unwrap();
+    seed.client.open_layer(&wrong, TIMEOUT).await.unwrap_err();
     pull_with_blob(&seed, &right).await;
     seed.wait_for_tasks("copy a blob", 0).await;
-    let tasks = seed.client.tasks(PATIENCE).await.unwrap();
+    let tasks = seed.client.tasks(TIMEOUT).await.unwrap();
     let is_kept = |layer| tasks.iter().any(|task| task.id == FileRef::of_blob(layer).task().to_string());
     assert_eq!((is_kept(&right), is_kept(&wrong)), (true, false));
 }

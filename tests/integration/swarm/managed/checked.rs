@@ -68,7 +68,7 @@ async fn foreign_node(site: &Site, name: &str, platform: &str) -> Arc<Mutex<BTre
 }
 
 async fn has(peer: &Peer, layer: &LayerRef) -> bool {
-    let tasks = peer.client.tasks(PATIENCE).await.unwrap();
+    let tasks = peer.client.tasks(TIMEOUT).await.unwrap();
     tasks.iter().any(|task| task.id == layer.digest.to_string() && task.pieces_present == task.pieces)
 }
 

@@ -21,14 +21,14 @@ async fn a_change_applies_only_to_the_list_that_its_sender_has() {
     let _seed = site.join("seed", Role::Seed).await;
     let node = site.join("one", Role::Node).await;
     for layer in [first, second, mounted] {
-        node.client.open_layer(layer, PATIENCE).await.unwrap();
+        node.client.open_layer(layer, TIMEOUT).await.unwrap();
     }
     let held = async || {
-        let layers = node.client.status(PATIENCE).await.unwrap().layers;
+        let layers = node.client.status(TIMEOUT).await.unwrap().layers;
         [first, second, mounted].map(|one| layers.iter().any(|layer| layer.digest == one.task().0))
     };
-    let send = async |change| node.client.change_layers(change, PATIENCE).await.map_err(|it| it.reason());
-    node.client.set_image_layers([first.task()], &[], PATIENCE).await.unwrap();
+    let send = async |change| node.client.change_layers(change, TIMEOUT).await.map_err(|it| it.reason());
+    node.client.set_image_layers([first.task()], &[], TIMEOUT).await.unwrap();
     send(change(true, [&[second, mounted], &[], &[first, second, mounted]])).await.unwrap();
     send(change(false, [&[mounted], &[], &[mounted]])).await.unwrap();
 
@@ -47,10 +47,10 @@ async fn status_waits_for_news() {
     let layer = TestLayer::random(1, 20 << 10).push(&registry);
     let _seed = site.join("seed", Role::Seed).await;
     let node = site.join("one", Role::Node).await;
-    let ask = |lacked_room| node.client.status_of(GetStatus { wait_ms: u32::MAX, lacked_room }, PATIENCE);
+    let ask = |lacked_room| node.client.status_of(GetStatus { wait_ms: u32::MAX, lacked_room }, TIMEOUT);
     let others = async {
-        node.client.open_layer(&layer, PATIENCE).await.unwrap();
-        let status = tokio::time::timeout(PATIENCE, ask(1)).await.unwrap().unwrap();
+        node.client.open_layer(&layer, TIMEOUT).await.unwrap();
+        let status = tokio::time::timeout(TIMEOUT, ask(1)).await.unwrap().unwrap();
         assert_eq!((status.lacked_room, status.layers.len()), (0, 0));
     };
     tokio::select! {

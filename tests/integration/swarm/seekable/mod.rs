@@ -108,7 +108,7 @@ async fn another_peer_goes_on_where_a_killed_supplier_was() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_reads_for_itself_when_its_seed_is_gone_or_has_no_room() {
     let Some(builder) = Builder::find() else { return };
-    let (registry, cluster) = (FakeRegistry::start().await, Cluster::impatient());
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::with_quick_fallback());
     let image = builder.usual(&registry);
     let seed = cluster
         .start_with("seed", &[], |config| {
@@ -242,7 +242,7 @@ async fn a_seed_reads_no_spans_with_its_login_where_the_metadata_is_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_nydus_image_at_a_registry_without_ranges_is_refused() {
     let Some(builder) = Builder::find() else { return };
-    let (registry, cluster) = (FakeRegistry::start().await, Cluster::impatient());
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::with_quick_fallback());
     let image = builder.usual(&registry);
     registry.always(Turn::IgnoreRange(usize::MAX));
     let node = cluster.start_lazy("node", &[]).await;

@@ -102,10 +102,10 @@ async fn a_node_supplies_the_rest_when_its_lent_token_ends_before_the_seed_resum
     let (tenants, layer) = (Tenants::new().await, TestLayer::plain(20));
     let reference = layer.push(&tenants.registry);
     let hold = tenants.registry.withhold(7 << 20..(7 << 20) + 1);
-    let impatient = crate::rig::seed_with(|config: &mut Config| {
+    let with_quick_fallback = crate::rig::seed_with(|config: &mut Config| {
         config.origin.timeouts.idle = Some(std::time::Duration::from_secs(4).into())
     });
-    let seed = tenants.without_login("seed", &[], impatient).await;
+    let seed = tenants.without_login("seed", &[], with_quick_fallback).await;
     let node = tenants.node("one", &[&seed]).await;
     let end_tokens = async {
         seed.wait_for_metric(FROM_ORIGIN, f64::from(7 << 20)).await;

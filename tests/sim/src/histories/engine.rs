@@ -10,7 +10,7 @@ use d7y_peer_core::{
 use d7y_types::{FailureCode, Lane, Moment, OpenFailure, Role, Sha256Digest, TaskId};
 
 use super::store::{FILE, Store};
-use super::{Fault, History, PATIENCE, PIECE_BYTES, STEP};
+use super::{Fault, History, PIECE_BYTES, STEP, TIMEOUT};
 
 const TASK: TaskId = Sha256Digest([7; 32]);
 /// The reader that waits for the whole file.
@@ -279,5 +279,5 @@ impl Node {
 }
 
 fn new_core() -> Core {
-    Core::new("node".into(), Role::Node, Policy { patience: PATIENCE })
+    Core::new("node".into(), Role::Node, Policy { timeout: TIMEOUT })
 }

@@ -26,7 +26,7 @@ use crate::scenario::Draws;
 const PIECE_BYTES: u64 = 1 << 20;
 const STEP: Duration = Duration::from_millis(20);
 /// The default of `fetch.originFallbackAfter`.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// A mount fails a read after this long.
 const DEADLINE: Duration = d7y_peer_core::policy::MOUNTED_READ_DEADLINE;
 /// The wait of a read whose cause of failure is known.
@@ -199,7 +199,7 @@ impl Reading {
         while let Some(&piece) = self.reader.pieces.get(self.next).filter(|_| self.since <= now) {
             let waited = now.since(self.since);
             // The peer answers a request that waits after half of its patience, and the client repeats it.
-            let is_request = waited.as_millis() % (PATIENCE / 2).as_millis() <= STEP.as_millis();
+            let is_request = waited.as_millis() % (TIMEOUT / 2).as_millis() <= STEP.as_millis();
             match node.read(id, piece, self.reader.saves && is_request, now) {
                 Ok(true) => {
                     (self.next, self.since) = (self.next + 1, self.since.max(now - STEP) + self.reader.pause)
@@ -211,7 +211,7 @@ impl Reading {
                 }
                 Err(_) => {
                     let known_since = *first_failure.get_or_insert(now);
-                    let is_known = known_since < self.since && self.since.since(known_since) < PATIENCE;
+                    let is_known = known_since < self.since && self.since.since(known_since) < TIMEOUT;
                     if is_known && waited > AT_ONCE {
                         return Err(format!("a read has waited {waited:?} for a failure that was known"));
                     }

@@ -18,7 +18,10 @@ impl Swarm {
         if self.peers[peer].process.opening.is_none() {
             self.peers[peer].process.opening = Some(Opening { began: self.now, ..Opening::default() });
             self.tell(peer, TaskEvent::Open { kind: self.kind(), has_room: true });
-            self.settings.client_waits.into_iter().for_each(|within| self.to(peer, within, Task::Impatient));
+            self.settings
+                .client_waits
+                .into_iter()
+                .for_each(|within| self.to(peer, within, Task::ClientTimeout));
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Larger answers are cut: metrics of one daemon are some ten kilobytes.
 const LIMIT: u64 = 8 << 20;
@@ -40,8 +40,8 @@ pub fn post(address: SocketAddr, path: &str, authorization: &str, json: &str) ->
 }
 
 fn send(address: SocketAddr, what: &str, headers: &str, body: &str) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     // HTTP/1.0: the body ends with the connection, no chunks.
     write!(stream, "{what} HTTP/1.0\r\nHost: {address}\r\n{headers}\r\n{body}")?;
     let mut answer = Vec::new();

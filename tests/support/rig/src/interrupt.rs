@@ -57,13 +57,13 @@ fn listen() {
     let closing = std::thread::spawn(close_all);
     eprintln!("\ninterrupted: cleaning up");
     runtime.block_on(async {
-        let impatient = async {
+        let second_signal = async {
             next_signal().await;
             eprintln!("still cleaning up; once more leaves mounts, processes and files behind");
             next_signal().await;
         };
         tokio::select! {
-            () = impatient => {}
+            () = second_signal => {}
             () = async { while !closing.is_finished() { tokio::time::sleep(super::daemon::LOOK_AGAIN).await } } => {}
         }
     });

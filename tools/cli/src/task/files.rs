@@ -64,11 +64,11 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<()> {
         title: title.clone(),
         replicas: args.replicas.unwrap_or(1),
     };
-    let patience = ANSWER_WITHIN + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
-    let importing = node_peer::unless_forwarded(client, client.import_file(import, file, patience));
+    let timeout = ANSWER_WITHIN + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
+    let importing = node_peer::unless_forwarded(client, client.import_file(import, file, timeout));
     let asked = importing.await.map_err(|error| anyhow!(node_peer::message(error)))?;
     println!("{digest}");
-    let seeds = holding_seeds(client, digest, &asked, Instant::now() + patience).await;
+    let seeds = holding_seeds(client, digest, &asked, Instant::now() + timeout).await;
     let copies = seeds.as_ref().map_or(0, Vec::len);
     let elsewhere = match seeds {
         Ok(seeds) if seeds.is_empty() => "no seed has a copy".to_owned(),

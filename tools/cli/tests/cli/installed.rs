@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::program::d7y;
 
 /// Far above what a start takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Debian's, and the one that `cargo xtask test` builds where Go is.
 fn containerds() -> Vec<PathBuf> {
@@ -55,7 +55,7 @@ fn started_with(program: &Path) -> String {
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(&log).unwrap());
     let mut running = Running(containerd.spawn().unwrap());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(plugins) = plugins(&socket) {
             return plugins;

@@ -14,7 +14,7 @@ use crate::daemons::{peer_config, snapshotter_with, tasks};
 use crate::program::d7y_with;
 
 /// Far above what some looks take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// As `d7y status` has it.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 const AWAY: &str = "not reachable: d7y-peer does not answer at http://";
@@ -90,7 +90,7 @@ impl Watching {
 
     /// All that it shows from the last such call on, until these words are in it.
     fn until(&mut self, words: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.shown.contains(words) {
             let more = self.stdout.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             self.shown += &more.unwrap_or_else(|_| panic!("{words:?} is not in\n{}", self.shown));
@@ -100,7 +100,7 @@ impl Watching {
 
     /// Its exit code, once it has closed its output.
     fn code(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.stdout.recv_timeout(deadline.saturating_duration_since(Instant::now())).is_ok() {}
         assert!(Instant::now() < deadline, "it does not end");
         self.child.wait().unwrap().code()
@@ -119,7 +119,7 @@ fn follows(node: &Node, watching: &mut Watching) -> [String; 4] {
     let away = watching.until(AWAY);
     let peer = node.start_peer();
     let here = watching.until(HERE);
-    peer.shutdown_timeout(PATIENCE);
+    peer.shutdown_timeout(TIMEOUT);
     let gone = watching.until(AWAY);
     let peer = node.start_peer();
     let again = watching.until(HERE);

@@ -18,7 +18,7 @@ use tonic::{Response, Status};
 use super::{MANAGER_PORT, address, host_name, secrets};
 use crate::doctor::secrets::parse;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// A list of 131,072 hosts with long names.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
@@ -147,7 +147,7 @@ impl Manager {
             answer.map(Response::into_inner).map_err(|status| anyhow!("{}", status.message()))
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let answer = runtime.block_on(async { tokio::time::timeout(PATIENCE, asking).await });
+        let answer = runtime.block_on(async { tokio::time::timeout(TIMEOUT, asking).await });
         answer.with_context(|| format!("the manager at {manager} does not answer"))?
     }
 }

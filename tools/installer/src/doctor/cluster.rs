@@ -6,7 +6,7 @@ use d7y_identity::{Identity, IdentityError, JoinError, Membership};
 use tokio::time::timeout;
 
 use super::check::{Check, Mend};
-use super::network::PATIENCE;
+use super::network::TIMEOUT;
 use super::settings::{Settings, is_forbidden};
 
 pub const NAME: &str = "cluster.secret";
@@ -59,7 +59,7 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
         Ok(left) => format!("expires in {} min", left.as_secs() / 60),
         Err(_) => "has expired".to_owned(),
     };
-    match timeout(PATIENCE, identity.renew(&manager.address)).await {
+    match timeout(TIMEOUT, identity.renew(&manager.address)).await {
         Ok(Ok(_)) => Check::ok(NAME, format!("joined as {name}; the manager renews its certificate")),
         Ok(Err(refused @ JoinError::Refused(_))) => {
             Check::warning(NAME, format!("{refused}; the certificate of {name} {left}"), join_again(settings))

@@ -9,7 +9,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::check::{Check, Mend};
-use super::network::PATIENCE;
+use super::network::TIMEOUT;
 use super::settings::Settings;
 
 pub async fn check(settings: &Settings) -> Vec<Check> {
@@ -36,7 +36,7 @@ pub async fn check(settings: &Settings) -> Vec<Check> {
 
 async fn socket(name: &'static str, unit: &str, path: &Path) -> Check {
     let shown = path.display();
-    let (problem, mend) = match timeout(PATIENCE, UnixStream::connect(path)).await {
+    let (problem, mend) = match timeout(TIMEOUT, UnixStream::connect(path)).await {
         Ok(Ok(_)) => return Check::ok(name, format!("{shown} answers")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
             return Check::warning(

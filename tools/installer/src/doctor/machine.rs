@@ -14,7 +14,7 @@ use d7y_fuse::mounts::{self, FileBackedErofs, IdMappedMounts, OverlayUpper, Stac
 use d7y_fuse::{FuseDevice, Privileges};
 use d7y_snapshotter::layers::Driver;
 
-use super::network::PATIENCE;
+use super::network::TIMEOUT;
 use super::scratch::Scratch;
 use crate::containerd::images::{self, Findings};
 use crate::containerd::{Api, CriSettings, NAME as PLUGIN, cri};
@@ -146,7 +146,7 @@ impl Machine for ThisMachine {
 
     async fn image_names(&self, socket: &Path) -> Vec<String> {
         let names = async { cri::image_names(&Api::connect(socket).await.ok()?).await.ok()? };
-        tokio::time::timeout(PATIENCE, names).await.ok().flatten().into_iter().flatten().collect()
+        tokio::time::timeout(TIMEOUT, names).await.ok().flatten().into_iter().flatten().collect()
     }
 
     fn now(&self) -> SystemTime {
@@ -176,7 +176,7 @@ impl Machine for ThisMachine {
                 IntrospectionClient::new(client.channel()).plugins(PluginsRequest { filters }).await?;
             anyhow::Ok(answer.into_inner().plugins)
         };
-        let plugins = tokio::time::timeout(PATIENCE, asked).await.context("no answer")??;
+        let plugins = tokio::time::timeout(TIMEOUT, asked).await.context("no answer")??;
         Ok(match plugins.into_iter().find(|plugin| plugin.id == PLUGIN).map(|plugin| plugin.init_err) {
             None => PluginState::Missing,
             Some(Some(error)) => PluginState::Broken(error.message),

@@ -7,7 +7,7 @@ use d7y_manager_client::{AskError, Discovered};
 use tokio::time::timeout;
 
 use super::check::{Check, Mend};
-use super::network::PATIENCE;
+use super::network::TIMEOUT;
 use super::settings::Settings;
 
 /// Nothing on the node waits for the manager, so that its faults are warnings. Without an answer, the cluster is that of an earlier one.
@@ -18,8 +18,8 @@ pub async fn ask(settings: &Settings, identity: &Identity) -> Option<(Check, Dis
         return None;
     }
     let address = &manager.address;
-    let asked = timeout(PATIENCE, d7y_manager_client::ask(&config.asking(identity))).await;
-    match asked.unwrap_or_else(|_| Err(AskError::Other(format!("no answer within {PATIENCE:?}")))) {
+    let asked = timeout(TIMEOUT, d7y_manager_client::ask(&config.asking(identity))).await;
+    match asked.unwrap_or_else(|_| Err(AskError::Other(format!("no answer within {TIMEOUT:?}")))) {
         Ok(found) => {
             let (schedulers, seeds) = (found.schedulers.len(), found.seeds.len());
             let mut detail = format!(

@@ -21,7 +21,7 @@ use super::settings::Settings;
 use super::trust;
 
 /// How long anybody may take to answer.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn check(settings: &Settings, identity: &Identity, machine: &impl Machine) -> Vec<Check> {
     let config = &settings.peer;
@@ -146,7 +146,7 @@ async fn reach(
     unit: &str,
     (me, component): (&Identity, Component),
 ) -> Check {
-    let (problem, mend) = match timeout(PATIENCE, me.connect(component, || TcpStream::connect(address))).await
+    let (problem, mend) = match timeout(TIMEOUT, me.connect(component, || TcpStream::connect(address))).await
     {
         Ok(Ok(_)) => return Check::ok(name, format!("{address} answers")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => (
@@ -155,7 +155,7 @@ async fn reach(
         ),
         Ok(Err(error)) => (error.to_string(), format!("systemctl start {unit}")),
         Err(_) => {
-            let problem = format!("no answer within {PATIENCE:?}: it hangs, or a firewall blocks the port");
+            let problem = format!("no answer within {TIMEOUT:?}: it hangs, or a firewall blocks the port");
             (problem, format!("systemctl restart {unit}"))
         }
     };

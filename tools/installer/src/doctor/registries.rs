@@ -9,7 +9,7 @@ use d7y_origin::{Origin, OriginError, Place, Pong};
 use tokio::time::timeout;
 
 use super::check::{Check, Mend};
-use super::network::PATIENCE;
+use super::network::TIMEOUT;
 use super::settings::Settings;
 
 const NAME: &str = "registry";
@@ -20,7 +20,7 @@ const CLOCK_FAILED: Duration = Duration::from_secs(60);
 /// A host that was asked, once for all the registries that lead to it.
 struct Asked {
     place: Place,
-    /// None: nothing within [`PATIENCE`].
+    /// None: nothing within [`TIMEOUT`].
     answer: Option<Result<Pong, OriginError>>,
     /// How long after the first question the answer was there.
     after: Duration,
@@ -99,7 +99,7 @@ async fn ask(
                 at
             }
             None => {
-                let answer = timeout(PATIENCE, origin.diagnosis().ping(&place)).await.ok();
+                let answer = timeout(TIMEOUT, origin.diagnosis().ping(&place)).await.ok();
                 asked.push(Asked { place, answer, after: began.elapsed() });
                 asked.len() - 1
             }
@@ -132,7 +132,7 @@ fn registry(settings: &Settings, asked: Asked) -> Check {
             Check::warning(NAME, format!("{name}: {error}"), settings.set_peer(line))
         }
         Some(Err(error)) => Check::warning(NAME, format!("{name}: {error} ({way})"), look),
-        None => Check::warning(NAME, format!("{name}: no answer within {PATIENCE:?} ({way})"), look),
+        None => Check::warning(NAME, format!("{name}: no answer within {TIMEOUT:?} ({way})"), look),
     }
 }
 

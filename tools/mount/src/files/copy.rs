@@ -159,7 +159,7 @@ impl Files {
                 return Err(Mute.into());
             }
             let before = self.liveness.contact();
-            let within = if file.is_small() { self.patience } else { ANSWER_TIMEOUT };
+            let within = if file.is_small() { self.read_timeout } else { ANSWER_TIMEOUT };
             let report = tokio::select! {
                 report = reports.next(wanted, REPORT_EVERY, within) => report,
                 () = file.wanted.notified(), if priority == Priority::Low => continue,

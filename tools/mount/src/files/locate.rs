@@ -23,7 +23,7 @@ impl Files {
             }
             Some((_, known)) => {
                 // If this fails, peers may still have the file.
-                let _ = timeout(self.patience, known.located.url().refresh()).await;
+                let _ = timeout(self.read_timeout, known.located.url().refresh()).await;
                 known.clone()
             }
             None => {
@@ -37,7 +37,7 @@ impl Files {
         Ok(admitted)
     }
 
-    pub(super) async fn locate_patiently(&self, file: &Mounted) -> Result<Arc<Admitted>> {
+    pub(super) async fn locate_with_retries(&self, file: &Mounted) -> Result<Arc<Admitted>> {
         let is_away = |error: &anyhow::Error| {
             error.is::<tokio::time::error::Elapsed>()
                 || matches!(

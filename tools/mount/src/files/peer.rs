@@ -13,7 +13,7 @@ impl Files {
             return Err(Mute.into());
         }
         let before = self.liveness.contact();
-        match self.peer.read_file(ask, self.patience).await {
+        match self.peer.read_file(ask, self.read_timeout).await {
             Ok((_, Some(file))) => Ok(Got::In(file.into())),
             Ok((local::FileBytes { bytes }, _)) if !bytes.is_empty() => Ok(Got::Bytes(bytes)),
             Ok(_) => Err(NotYet.into()),

@@ -7,8 +7,8 @@ use crate::plan::{Parent, Plan};
 use Reason::{Alone, Asked, Early, Readers, Turn};
 
 const TASK: TaskId = d7y_types::Sha256Digest([7; 32]);
-const PATIENCE: Duration = Duration::from_secs(10);
-const POLICY: Policy = Policy { patience: PATIENCE };
+const TIMEOUT: Duration = Duration::from_secs(10);
+const POLICY: Policy = Policy { timeout: TIMEOUT };
 
 struct Rig {
     cases: BackToSource,
@@ -102,7 +102,7 @@ fn a_fault_of_this_peers_own_is_no_other_content() {
     while rig.wait(MOST_PAUSE) == Some(Early) {
         rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
     }
-    assert!(rig.now.since(failed) <= PATIENCE * 2, "{:?}", rig.now.since(failed));
+    assert!(rig.now.since(failed) <= TIMEOUT * 2, "{:?}", rig.now.since(failed));
 }
 
 /// The only seed was started again, and the registry had deleted the image: containers got I/O errors after 2.5 s. Whoever reads it
@@ -126,7 +126,7 @@ fn what_the_origin_does_not_have_is_waited_for_as_long_as_its_holder_may_come_ba
             }
             rig.now += Duration::from_millis(250);
         };
-        assert_eq!(told, PATIENCE.as_secs(), "at {began} s");
+        assert_eq!(told, TIMEOUT.as_secs(), "at {began} s");
         assert!(!rig.cases.is_waiting(TASK, rig.now), "they have been told");
     }
     assert!(reads <= 4, "{reads}");
@@ -142,7 +142,7 @@ fn nobody_gives_up_what_another_peer_sees_to() {
     rig.cases.end(TASK, Err(gone.clone()), rig.now);
     assert!(rig.wait(MOST_PAUSE).is_some());
     rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
-    rig.now += PATIENCE;
+    rig.now += TIMEOUT;
     rig.cases.somebody_waits(TASK, 3, rig.began, rig.now);
     assert!(rig.cases.given_up(rig.now, |_| false).is_empty());
     while rig.wait(MOST_PAUSE) == Some(Early) {
@@ -157,7 +157,7 @@ fn nobody_gives_up_what_another_peer_sees_to() {
 fn nothing_is_done_for_readers_that_left() {
     let mut rig = Rig::new();
     assert_eq!(rig.wait(Duration::from_millis(500)), None);
-    rig.now += PATIENCE;
+    rig.now += TIMEOUT;
     assert_eq!(rig.cases.due(rig.now), []);
     assert_eq!(rig.wait(Duration::ZERO), Some(Readers), "they wait as long as they waited before");
 }
@@ -189,7 +189,7 @@ fn who_does_not_answer_is_asked_again_soon_and_for_as_long_as_it_takes() {
         |rig: &mut Rig| rig.wait(MOST_PAUSE).map(|_| rig.cases.end(TASK, Ok(End::Unanswered), rig.now));
     let began = rig.now;
     assert!(again(&mut rig).is_some() && again(&mut rig).is_some());
-    assert!(rig.now.since(began) <= PATIENCE + UNANSWERED, "an answer makes it soon again");
+    assert!(rig.now.since(began) <= TIMEOUT + UNANSWERED, "an answer makes it soon again");
 }
 
 #[test]
@@ -215,18 +215,18 @@ fn who_could_not_read_says_so_until_it_tries_again() {
     assert_eq!(rig.cases.due(rig.now), [(TASK, Asked)]);
     rig.cases.end(TASK, Err(OpenFailure::new(FailureCode::Unauthorized, "no credentials")), rig.now);
     assert_eq!(rig.cases.refusal(TASK, rig.now).unwrap().message, "no credentials");
-    assert!(rig.cases.refusal(TASK, rig.now + PATIENCE).is_none());
+    assert!(rig.cases.refusal(TASK, rig.now + TIMEOUT).is_none());
     rig.cases.begin_anew(TASK, rig.now);
     assert!(rig.cases.refusal(TASK, rig.now).is_none());
 }
 
 #[test]
-fn the_leases_holder_waits_for_a_part_of_its_patience() {
+fn the_leases_holder_waits_for_a_part_of_its_timeout() {
     let mut rig = Rig::new();
     let attempts: [_; 4] = rig.attempts(lease_holder);
     assert_eq!(attempts[..3], [(1.0, Early), (1.5, Early), (2.5, Turn)]);
     let mut short =
-        Rig { cases: BackToSource::new(Policy { patience: Duration::from_secs(2) }), ..Rig::new() };
+        Rig { cases: BackToSource::new(Policy { timeout: Duration::from_secs(2) }), ..Rig::new() };
     assert_eq!(short.attempts(lease_holder), [(1.0, Turn)], "never sooner than others are asked");
 }
 
@@ -242,7 +242,7 @@ fn a_task_that_is_wanted_and_lost_again_and_again_is_asked_for_no_more_often_tha
         waits.push(after);
     }
     assert_eq!(waits, [1.0, 1.0, 2.0, 4.0, 8.0, 10.0]);
-    rig.now += FORGET + PATIENCE;
+    rig.now += FORGET + TIMEOUT;
     rig.began = rig.now;
     assert_eq!(rig.attempts(|_| End::Elsewhere), [(1.0, Early), (2.0, Early)], "it was long ago");
 }
@@ -253,7 +253,7 @@ fn arrivals_begin_the_wait_anew() {
     rig.attempts::<8>(|_| End::Elsewhere);
     rig.cases.somebody_waits(TASK, 4, rig.now, rig.now);
     rig.cases.somebody_waits(TASK, 3, rig.now, rig.now);
-    rig.now += PATIENCE;
+    rig.now += TIMEOUT;
     assert_eq!(rig.wait(Duration::ZERO), Some(Readers));
 }
 
@@ -264,20 +264,20 @@ fn what_another_peer_asks_for_is_done_at_once_and_once() {
     assert_eq!(rig.cases.due(rig.now), [(TASK, Asked)]);
     rig.cases.asked(TASK, None, rig.now);
     rig.cases.end(TASK, Ok(End::Partly), rig.now);
-    assert_eq!(rig.cases.due(rig.now + PATIENCE), []);
+    assert_eq!(rig.cases.due(rig.now + TIMEOUT), []);
     rig.cases.asked(TASK, None, rig.now);
     assert_eq!(rig.cases.due(rig.now), [], "not so soon");
-    assert_eq!(rig.cases.due(rig.now + PATIENCE), [(TASK, Asked)]);
+    assert_eq!(rig.cases.due(rig.now + TIMEOUT), [(TASK, Asked)]);
 }
 
 #[test]
 fn why_the_origin_did_not_help_is_told_to_who_waits_since_before() {
     let mut rig = Rig::new();
-    rig.wait(PATIENCE).unwrap();
+    rig.wait(TIMEOUT).unwrap();
     let refused = OpenFailure::new(FailureCode::Unauthorized, "no");
     rig.cases.end(TASK, Err(refused), rig.now);
     assert_eq!(rig.cases.failure(TASK, rig.now).unwrap().code, FailureCode::Unauthorized);
-    assert!(rig.cases.failure(TASK, rig.now + PATIENCE).is_none());
+    assert!(rig.cases.failure(TASK, rig.now + TIMEOUT).is_none());
     rig.cases.begin_anew(TASK, rig.now);
     assert_eq!(rig.wait(ASK_AFTER), Some(Early), "an order does not wait for what failed before it");
 }
@@ -360,10 +360,10 @@ fn of_a_thousand_that_wait_alone_few_read_before_the_first_has_brought_something
             }
         }
         assert!(reading.len() >= read_before);
-        now += PATIENCE / 100;
+        now += TIMEOUT / 100;
     }
     let first = reading[0];
-    let soon = reading.iter().filter(|at| **at < first + PATIENCE / 20).count();
+    let soon = reading.iter().filter(|at| **at < first + TIMEOUT / 20).count();
     assert!(first >= POLICY.alone_after() && soon <= 4, "{soon} at {first:?}");
-    assert!(reading[999] <= POLICY.alone_after() + PATIENCE * 2, "the last one at {:?}", reading[999]);
+    assert!(reading[999] <= POLICY.alone_after() + TIMEOUT * 2, "the last one at {:?}", reading[999]);
 }

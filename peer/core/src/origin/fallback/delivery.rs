@@ -16,7 +16,7 @@ use crate::policy::{MEANWHILE_BYTES, ORIGIN_FAILURES, ORIGIN_FAILURES_ALONE};
 pub struct Delivery {
     /// The bytes that the program still lacks.
     rest: Range<u64>,
-    patience: Duration,
+    timeout: Duration,
     /// The beginning of the present wait for the swarm.
     since: Moment,
     has_swarm: bool,
@@ -38,8 +38,8 @@ pub enum Await {
 }
 
 impl Delivery {
-    pub fn new(range: ByteRange, patience: Duration, now: Moment) -> Self {
-        Self { rest: range.offset..range.end(), patience, since: now, has_swarm: true, ..Self::default() }
+    pub fn new(range: ByteRange, timeout: Duration, now: Moment) -> Self {
+        Self { rest: range.offset..range.end(), timeout, since: now, has_swarm: true, ..Self::default() }
     }
 
     pub fn rest(&self) -> ByteRange {
@@ -57,7 +57,7 @@ impl Delivery {
             _ if self.rest.is_empty() => Await::Done,
             _ if self.failures >= most => Await::Failed,
             _ if !self.has_swarm => Await::Origin(self.rest()),
-            0 => Await::Swarm(self.patience.saturating_sub(now.since(self.since))),
+            0 => Await::Swarm(self.timeout.saturating_sub(now.since(self.since))),
             bytes => Await::Origin(ByteRange::new(self.rest.start, bytes)),
         }
     }

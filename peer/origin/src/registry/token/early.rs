@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::{Key, Target, Tokens};
-use crate::net::Patience;
+use crate::net::RetryPolicy;
 use crate::registry::challenge::Challenge;
 use crate::registry::grant::{PullAccess, PullToken};
 
@@ -16,13 +16,13 @@ const LEAST_LENT_LIFE: Duration = Duration::from_secs(30);
 impl Tokens {
     /// Gets a token with the challenge that the host sent last, for whichever repository. After a failure the next request fetches
     /// a new challenge, and reports the error if it persists.
-    pub async fn log_in_early(&self, target: Target<'_>, patience: &mut Patience) {
+    pub async fn log_in_early(&self, target: Target<'_>, retry_policy: &mut RetryPolicy) {
         let known = self.challenges.lock().get(&target.endpoint.name).cloned();
         let Some(challenge) = known.filter(|_| self.current(target).is_none()) else { return };
         if !self.has_login(target).await.unwrap_or(false) {
             return;
         }
-        if self.renew(target, &challenge, None, patience).await.is_err() {
+        if self.renew(target, &challenge, None, retry_policy).await.is_err() {
             self.challenges.lock().pop(&target.endpoint.name);
         }
     }

@@ -11,7 +11,7 @@ use url::{Url, form_urlencoded};
 
 use super::{Target, Tokens};
 use crate::error::{OriginError, ProtocolFault, Speaker};
-use crate::net::{Ask, MAX_RECORD_BYTES, Patience, Payload, host_and_port};
+use crate::net::{Ask, MAX_RECORD_BYTES, Payload, RetryPolicy, host_and_port};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::Bearer;
 use crate::registry::credentials::Login;
@@ -30,7 +30,7 @@ impl Tokens {
         target: Target<'_>,
         bearer: &Bearer,
         credentials: Option<&Login>,
-        patience: &mut Patience,
+        retry_policy: &mut RetryPolicy,
     ) -> Result<Authorization, OriginError> {
         let mut url = realm(target.endpoint, &bearer.realm)?;
         let mut headers = self.own_headers(target);
@@ -56,11 +56,11 @@ impl Tokens {
         let (speaker, if_paused) = (Speaker::TokenService, target.endpoint.if_paused());
         let ask =
             Ask { speaker, if_paused, method, headers, body, ..Ask::get(&target.endpoint.client, &url) };
-        let reply = self.transport.send(ask, patience).await?;
+        let reply = self.transport.send(ask, retry_policy).await?;
         if !reply.status.is_success() {
-            return Err(refusal(target, reply, patience).await);
+            return Err(refusal(target, reply, retry_policy).await);
         }
-        let body = reply.body.read_document(MAX_RECORD_BYTES, patience).await.map_err(|_| unusable())?;
+        let body = reply.body.read_document(MAX_RECORD_BYTES, retry_policy).await.map_err(|_| unusable())?;
         let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
         // As in containerd, `access_token` wins, and an empty field counts as absent.
         let mut tokens = [answer.access_token, answer.token].into_iter().flatten();

@@ -21,7 +21,7 @@ const RECONNECT: Duration = Duration::from_secs(1);
 /// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
 #[derive(Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct RetryPolicy {
     /// The cost of a request for a whole body in the cluster's budget.
     pub bulk_expense: Expense,
     /// The caller retries a read that a server error ends before its first byte.
@@ -51,7 +51,7 @@ pub(crate) struct Patience {
     has_advanced: bool,
 }
 
-impl Patience {
+impl RetryPolicy {
     pub fn new(retry: RetryConfig, no_progress: Duration) -> Self {
         Self { retry, no_progress, ..Self::default() }
     }
@@ -274,16 +274,16 @@ mod tests {
         }
     }
 
-    fn patience() -> Patience {
-        Patience::new(RetryConfig::default(), Duration::from_secs(120))
+    fn retry_policy() -> RetryPolicy {
+        RetryPolicy::new(RetryConfig::default(), Duration::from_secs(120))
     }
 
     #[test]
     fn delays_double_to_a_limit_and_attempts_end() {
-        let mut patience = patience();
+        let mut retry_policy = retry_policy();
         let delays: Vec<_> = std::iter::from_fn(|| {
-            patience.begin("registry.example").ok()?;
-            patience.next_delay(&refused(500, None), 1.0)
+            retry_policy.begin("registry.example").ok()?;
+            retry_policy.next_delay(&refused(500, None), 1.0)
         })
         .map(|delay| delay.as_millis())
         .collect();
@@ -298,16 +298,16 @@ mod tests {
         for (received, has_sent, all_ms, longest_ms) in
             [(0, false, 3_100, 1_000), (1 << 20, false, 16_300, 1_000), (1 << 20, true, 16_300, 5_000)]
         {
-            let mut patience = patience();
-            patience.advanced(received);
+            let mut retry_policy = retry_policy();
+            retry_policy.advanced(received);
             let delays = std::iter::from_fn(|| {
-                patience.begin("registry.example").ok()?;
-                patience.has_sent = has_sent;
-                let delay = patience.next_delay(&error, 0.0)?;
-                patience.waited += delay;
+                retry_policy.begin("registry.example").ok()?;
+                retry_policy.has_sent = has_sent;
+                let delay = retry_policy.next_delay(&error, 0.0)?;
+                retry_policy.waited += delay;
                 Some(delay.as_millis())
             });
-            assert_eq!((delays.max(), patience.waited.as_millis()), (Some(longest_ms), all_ms));
+            assert_eq!((delays.max(), retry_policy.waited.as_millis()), (Some(longest_ms), all_ms));
         }
     }
 
@@ -318,10 +318,10 @@ mod tests {
             (refused(503, Some(1)), 0, true),
             (refused(503, None), 1 << 20, true),
         ] {
-            let mut patience = Patience { caller_retries: true, ..patience() };
-            patience.begin("registry.example").unwrap();
-            patience.advanced(received);
-            assert_eq!(patience.next_delay(&error, 0.0).is_some(), retries, "{error}");
+            let mut retry_policy = RetryPolicy { caller_retries: true, ..retry_policy() };
+            retry_policy.begin("registry.example").unwrap();
+            retry_policy.advanced(received);
+            assert_eq!(retry_policy.next_delay(&error, 0.0).is_some(), retries, "{error}");
         }
     }
 
@@ -342,10 +342,10 @@ mod tests {
             (limited(None), false, 0, true),
             (refused(408, None), true, 0, true),
         ] {
-            let mut patience = Patience { caller_retries: true, is_blob_stream, ..patience() };
-            patience.begin("registry.example").unwrap();
-            patience.advanced(received);
-            assert_eq!(patience.next_delay(&error, 0.0).is_some(), retries, "{error}");
+            let mut retry_policy = RetryPolicy { caller_retries: true, is_blob_stream, ..retry_policy() };
+            retry_policy.begin("registry.example").unwrap();
+            retry_policy.advanced(received);
+            assert_eq!(retry_policy.next_delay(&error, 0.0).is_some(), retries, "{error}");
         }
     }
 
@@ -355,10 +355,14 @@ mod tests {
         for (reset_s, expected_s) in [(280, vec![280, 280, 30, 30, 30]), (86_400, vec![30, 30, 30])] {
             let retry_after = Some(Duration::from_secs(reset_s));
             let error = OriginError::FileRateLimited { host: "hub.example".into(), retry_after };
-            let (mut patience, mut waits) = (patience(), Vec::new());
-            while patience.begin("hub.example").and_then(|()| patience.back_off(error.clone())).is_ok() {
+            let (mut retry_policy, mut waits) = (retry_policy(), Vec::new());
+            while retry_policy
+                .begin("hub.example")
+                .and_then(|()| retry_policy.back_off(error.clone()))
+                .is_ok()
+            {
                 let began = Instant::now();
-                patience.due().await;
+                retry_policy.due().await;
                 waits.push(began.elapsed().as_secs());
             }
             assert_eq!(waits, expected_s);
@@ -374,9 +378,9 @@ mod tests {
             (refused(404, None), 0.0, None),
         ];
         for (error, jitter, expected_ms) in cases {
-            let mut patience = patience();
-            patience.begin("registry.example").unwrap();
-            let delay = patience.next_delay(&error, jitter).map(|delay| delay.as_millis());
+            let mut retry_policy = retry_policy();
+            retry_policy.begin("registry.example").unwrap();
+            let delay = retry_policy.next_delay(&error, jitter).map(|delay| delay.as_millis());
             assert_eq!(delay, expected_ms, "{error}");
         }
     }
@@ -384,11 +388,11 @@ mod tests {
     #[test]
     fn only_progress_buys_new_attempts() {
         let count = |bytes: u64| {
-            let mut patience = patience();
+            let mut retry_policy = retry_policy();
             let mut attempts = 0;
-            while attempts < 10_000 && patience.begin("registry.example").is_ok() {
+            while attempts < 10_000 && retry_policy.begin("registry.example").is_ok() {
                 attempts += 1;
-                patience.advanced(bytes);
+                retry_policy.advanced(bytes);
             }
             attempts
         };
@@ -400,12 +404,12 @@ mod tests {
     #[tokio::test]
     async fn waiting_ends_when_nothing_advances_over_several_attempts() {
         let ms = Duration::from_millis;
-        let mut patience = Patience::new(RetryConfig::default(), ms(50));
+        let mut retry_policy = RetryPolicy::new(RetryConfig::default(), ms(50));
         for expected in [Wait::Body, Wait::Progress] {
             let stalled = std::future::pending::<()>();
-            let error = patience.run("registry.example", Wait::Body, ms(30), stalled).await.unwrap_err();
+            let error = retry_policy.run("registry.example", Wait::Body, ms(30), stalled).await.unwrap_err();
             assert!(matches!(error, OriginError::Timeout { wait, .. } if wait == expected), "{error}");
         }
-        assert_eq!(patience.next_delay(&refused(500, None), 0.0), None);
+        assert_eq!(retry_policy.next_delay(&refused(500, None), 0.0), None);
     }
 }
