@@ -118,7 +118,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let public_key = trust.public_key_hex();
     tracing::info!(peer = %identity.name(), transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
-    let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
+    let logins = Arc::new(Logins::open(store.directory(), &trust.encryption_key, origin.clone()));
     let parts = EngineParts {
         config: engine_config(&config),
         identity,

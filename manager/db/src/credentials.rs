@@ -60,7 +60,7 @@ pub(crate) async fn keep(
     let row = ActiveModel {
         registry: Set(registry.to_owned()),
         job_id: Set(owner),
-        sealed: Set(vault.seal(registry, login)?),
+        sealed: Set(vault.encrypt(registry, login)?),
         created_at: Set(now.0),
         updated_at: Set(now.0),
         ..Default::default()

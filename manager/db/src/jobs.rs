@@ -101,7 +101,7 @@ impl Database {
             credentials::keep(&transaction, vault, (registry, job.id), login, now).await?;
         }
         if let Some((name, tasks)) = &new.resolved {
-            let rows = (0..).zip(tasks).map(|(number, task)| sealed_row(vault, job.id, number, task));
+            let rows = (0..).zip(tasks).map(|(number, task)| encrypted_row(vault, job.id, number, task));
             put_layers(&transaction, job.id, name, rows.collect::<Result<_, _>>()?, now).await?;
         }
         transaction.commit().await?;
@@ -262,9 +262,9 @@ impl Database {
     pub async fn signed_layers(&self, vault: &Vault, job: i64) -> Result<Vec<Content>, DbError> {
         let mut tasks = Vec::new();
         for (number, StoredTask { mut task, sealed_url }) in (0..).zip(self.stored_tasks(job).await?) {
-            if let (Content::File(file), Some(sealed)) = (&mut task, sealed_url) {
-                let sealed = hex::decode(sealed).map_err(|_| VaultError::Open)?;
-                let url = vault.open_bytes(&place(job, number), &sealed)?;
+            if let (Content::File(file), Some(encrypted)) = (&mut task, sealed_url) {
+                let encrypted = hex::decode(encrypted).map_err(|_| VaultError::Open)?;
+                let url = vault.open_bytes(&place(job, number), &encrypted)?;
                 file.url = String::from_utf8(url).map_err(|_| VaultError::Open)?;
             }
             tasks.push(task);
@@ -379,14 +379,15 @@ fn layer_row(job: i64, number: i32, task: &impl Serialize) -> layer::ActiveModel
     }
 }
 
-fn sealed_row(
+fn encrypted_row(
     vault: &Vault,
     job: i64,
     number: i32,
     task: &Content,
 ) -> Result<layer::ActiveModel, VaultError> {
     let Content::File(file) = task else { return Ok(layer_row(job, number, task)) };
-    let sealed_url = Some(hex::encode(vault.seal_bytes(&place(job, number), file.url.clone().into_bytes())?));
+    let sealed_url =
+        Some(hex::encode(vault.encrypt_bytes(&place(job, number), file.url.clone().into_bytes())?));
     let stored = StoredTask { task: Content::File(file.clone().unsigned()), sealed_url };
     Ok(layer_row(job, number, &stored))
 }

@@ -39,8 +39,8 @@ pub struct Vouched {
 
 impl Model {
     /// It opens for this issuer only.
-    pub fn seal(&mut self, vault: &Vault, client_secret: &str) -> Result<(), DbError> {
-        self.sealed = vault.seal_bytes(&self.issuer, client_secret.into())?;
+    pub fn encrypt(&mut self, vault: &Vault, client_secret: &str) -> Result<(), DbError> {
+        self.sealed = vault.encrypt_bytes(&self.issuer, client_secret.into())?;
         Ok(())
     }
 

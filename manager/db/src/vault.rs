@@ -70,11 +70,11 @@ impl Vault {
     }
 
     /// `place` is bound in: what is sealed for one registry opens for no other.
-    pub(crate) fn seal(&self, place: &str, login: &RegistryLogin) -> Result<Vec<u8>, VaultError> {
-        self.seal_bytes(place, serde_json::to_vec(&login.0).expect("two strings are plain data"))
+    pub(crate) fn encrypt(&self, place: &str, login: &RegistryLogin) -> Result<Vec<u8>, VaultError> {
+        self.encrypt_bytes(place, serde_json::to_vec(&login.0).expect("two strings are plain data"))
     }
 
-    pub fn seal_bytes(&self, place: &str, mut text: Vec<u8>) -> Result<Vec<u8>, VaultError> {
+    pub fn encrypt_bytes(&self, place: &str, mut text: Vec<u8>) -> Result<Vec<u8>, VaultError> {
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| VaultError::Random)?;
         let bound = Aad::from(place.as_bytes());
@@ -84,14 +84,14 @@ impl Vault {
         Ok([&nonce[..], &text].concat())
     }
 
-    pub(crate) fn open(&self, place: &str, sealed: &[u8]) -> Result<RegistryLogin, VaultError> {
-        serde_json::from_slice(&self.open_bytes(place, sealed)?)
+    pub(crate) fn open(&self, place: &str, encrypted: &[u8]) -> Result<RegistryLogin, VaultError> {
+        serde_json::from_slice(&self.open_bytes(place, encrypted)?)
             .map(RegistryLogin)
             .map_err(|_| VaultError::Open)
     }
 
-    pub fn open_bytes(&self, place: &str, sealed: &[u8]) -> Result<Vec<u8>, VaultError> {
-        let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Open)?;
+    pub fn open_bytes(&self, place: &str, encrypted: &[u8]) -> Result<Vec<u8>, VaultError> {
+        let (nonce, text) = encrypted.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Open)?;
         let mut text = text.to_vec();
         let bound = Aad::from(place.as_bytes());
         let plain = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), bound, &mut text);
@@ -111,19 +111,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sealed_secrets_open_only_where_they_belong() {
+    fn encrypted_secrets_open_only_where_they_belong() {
         let vault = Vault::new(&"ab".repeat(32)).unwrap();
         for login in [RegistryLogin::password("me", "hunter2"), RegistryLogin::authorization("Bearer x")] {
-            let sealed = vault.seal("a.example", &login).unwrap();
-            assert!(!sealed.windows(7).any(|window| window == b"hunter2"));
-            assert_eq!(vault.open("a.example", &sealed).unwrap(), login);
-            assert_eq!(vault.open("b.example", &sealed), Err(VaultError::Open));
+            let encrypted = vault.encrypt("a.example", &login).unwrap();
+            assert!(!encrypted.windows(7).any(|window| window == b"hunter2"));
+            assert_eq!(vault.open("a.example", &encrypted).unwrap(), login);
+            assert_eq!(vault.open("b.example", &encrypted), Err(VaultError::Open));
             assert_eq!(
-                Vault::new(&"cd".repeat(32)).unwrap().open("a.example", &sealed),
+                Vault::new(&"cd".repeat(32)).unwrap().open("a.example", &encrypted),
                 Err(VaultError::Open)
             );
-            assert_eq!(vault.open("a.example", &sealed[..5]), Err(VaultError::Open));
-            assert_ne!(vault.seal("a.example", &login).unwrap(), sealed, "a nonce is used once");
+            assert_eq!(vault.open("a.example", &encrypted[..5]), Err(VaultError::Open));
+            assert_ne!(vault.encrypt("a.example", &login).unwrap(), encrypted, "a nonce is used once");
             assert_eq!(format!("{login:?}"), "***");
         }
         assert!(matches!(Vault::new("short"), Err(VaultError::Key)));

@@ -344,7 +344,7 @@ async fn layers_and_placements_survive() {
 }
 
 #[tokio::test]
-async fn credentials_lie_sealed_and_go_with_their_job() {
+async fn credentials_lie_encrypted_and_go_with_their_job() {
     let fixture = Fixture::new().await;
     let Fixture { db, vault, directory, .. } = &fixture;
     let all = RegistryLogin::password("robot", "correct horse");

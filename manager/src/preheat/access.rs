@@ -56,7 +56,7 @@ impl Access {
             }
             PullAccess::Password => {
                 let (ends, is_of_node) = (manager.clock.steady().plus(MAX_LIFE).0, origin.is_delegated());
-                grant.manager_grant = Grant { ends: Some(ends), is_of_node, ..right }.seal(manager);
+                grant.manager_grant = Grant { ends: Some(ends), is_of_node, ..right }.encrypt(manager);
                 grant.authorization = "Bearer ".to_owned();
                 grant.is_of_node = is_of_node;
                 Some(MAX_LIFE)

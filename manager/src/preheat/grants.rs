@@ -53,9 +53,9 @@ pub(super) struct Grant {
 
 impl Grant {
     /// Empty if the system gives no random numbers.
-    pub fn seal(&self, manager: &Manager) -> Vec<u8> {
+    pub fn encrypt(&self, manager: &Manager) -> Vec<u8> {
         let text = serde_json::to_vec(self).expect("a grant is plain data");
-        manager.vault.seal_bytes(PURPOSE, text).unwrap_or_default()
+        manager.vault.encrypt_bytes(PURPOSE, text).unwrap_or_default()
     }
 
     fn allows(&self, name: &ImageName, request: &RegistryRequest, now: i64) -> bool {
@@ -82,23 +82,24 @@ impl Registries {
     }
 
     /// Returns the grant and its image by digest, if the grant is valid for this caller.
-    fn open(&self, sealed: &[u8], caller: &Caller) -> Option<(Grant, ImageName)> {
-        let grant: Grant = serde_json::from_slice(&self.app.vault.open_bytes(PURPOSE, sealed).ok()?).ok()?;
+    fn open(&self, encrypted: &[u8], caller: &Caller) -> Option<(Grant, ImageName)> {
+        let grant: Grant =
+            serde_json::from_slice(&self.app.vault.open_bytes(PURPOSE, encrypted).ok()?).ok()?;
         let name = ImageName { version: Version::Digest(grant.root), ..grant.image.parse().ok()? };
         let is_member = grant.clusters.iter().any(|cluster| caller.may_join(cluster));
         (is_member && caller.may_act_as(Component::Peer)).then_some((grant, name))
     }
 
     async fn answer(&self, caller: Caller, asked: GrantedRequest) -> Result<DelegatedResponse, Status> {
-        let (sealed, request) =
+        let (encrypted, request) =
             (asked.grant.unwrap_or_default().manager_grant, asked.request.unwrap_or_default());
-        let (opened, now) = (self.open(&sealed, &caller), self.app.clock.steady().0);
+        let (opened, now) = (self.open(&encrypted, &caller), self.app.clock.steady().0);
         let Some((Grant { reader, manifest, is_of_node, .. }, name)) =
             opened.filter(|(grant, name)| grant.allows(name, &request, now))
         else {
             return Ok(DelegatedResponse::bare(403, HashMap::new()));
         };
-        let known = self.origins.lock().get_or_insert(sealed, Arc::default).clone();
+        let known = self.origins.lock().get_or_insert(encrypted, Arc::default).clone();
         let find = || async {
             self.app.pull_access(reader, &name, manifest, is_of_node).await.map(|(_, origin)| origin)
         };

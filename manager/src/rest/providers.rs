@@ -246,7 +246,7 @@ impl ProviderPatch {
             if secret.is_empty() || secret.expose().len() > MAX_SECRET_BYTES {
                 return Err(ApiError::bad(format!("client_secret must have 1 to {MAX_SECRET_BYTES} bytes")));
             }
-            row.seal(&app.vault, secret.expose())?;
+            row.encrypt(&app.vault, secret.expose())?;
         }
         Ok(row)
     }

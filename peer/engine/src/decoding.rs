@@ -23,8 +23,8 @@ impl Default for Decoding {
 
 impl Decoding {
     /// Waits until there is some.
-    pub async fn room_for(&self, sealed: &[u8]) -> Room {
-        let decoded = sealed.first_chunk().map_or(0, LayerIndex::decoded_bytes);
+    pub async fn room_for(&self, signed: &[u8]) -> Room {
+        let decoded = signed.first_chunk().map_or(0, LayerIndex::decoded_bytes);
         let mib = u32::try_from(decoded >> 20).unwrap_or(u32::MAX).clamp(1, MOST_MIB);
         self.0.clone().acquire_many_owned(mib).await.expect("the semaphore is never closed")
     }

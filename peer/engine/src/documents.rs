@@ -124,7 +124,7 @@ impl Documents {
             );
         };
         let secret = Sha256Digest::of_fields([username, password, auth, identity_token].map(String::clone));
-        let key = blake3::derive_key("d7y-peer 2027-01-10 login of a pull", &self.parts.trust.sealing_key);
+        let key = blake3::derive_key("d7y-peer 2027-01-10 login of a pull", &self.parts.trust.encryption_key);
         (Sha256Digest::of_fields(place), blake3::keyed_hash(&key, &secret.0).as_bytes().to_vec())
     }
 

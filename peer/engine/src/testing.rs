@@ -46,8 +46,8 @@ impl TestStore {
         };
         let chunks = (0..CHUNKS).map(chunk).collect();
         let index = LayerIndex::new(layer, diff_id, chunks, vec![1; 100]);
-        let sealed = IndexSigner::from_hex(&"11".repeat(32)).unwrap().seal(&index).unwrap();
-        self.store.commit(&self.store.stage(&reference).unwrap(), &index, &sealed).unwrap()
+        let signed = IndexSigner::from_hex(&"11".repeat(32)).unwrap().sign_index(&index).unwrap();
+        self.store.commit(&self.store.stage(&reference).unwrap(), &index, &signed).unwrap()
     }
 
     /// What a chunk is, and its frame too.

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use d7y_chassis::durable::{self, Readers};
 use d7y_identity::Identity;
 use d7y_image::{
-    IndexError, IndexSigner, LayerIndex, Seal, TrustError, TrustedKeys, is_signed, open_unchanged, signer_of,
+    IndexError, IndexSigner, LayerIndex, Signature, TrustError, TrustedKeys, is_signed, open_unchanged,
+    signer_of,
 };
 use d7y_store::{Layer, StoreError};
 use d7y_types::{Content, TaskId, registry_host};
@@ -35,7 +36,7 @@ pub struct Trust {
     /// The untrusted keys that seeds have signed with. Each has the seed's address, until that seed sends a trusted index.
     doubted: Mutex<BTreeMap<String, Option<String>>>,
     /// For what only this peer is to read on its disk.
-    pub sealing_key: [u8; 32],
+    pub encryption_key: [u8; 32],
 }
 
 /// The configured signing key and trusted signers.
@@ -77,7 +78,7 @@ impl Trust {
         let own = kept_key(&directory.join("signing.key"))?;
         // Never the cluster's, which others have.
         let secret = if config.signing_key.is_empty() { own.as_str() } else { config.signing_key };
-        let sealing_key =
+        let encryption_key =
             blake3::derive_key("d7y-peer 2026-12-19 sealing of secrets", secret.trim().as_bytes());
         let former_key = hex::encode(IndexSigner::from_hex(&own)?.public_key());
         let signer = IndexSigner::from_hex(given.as_ref().unwrap_or(&own))?;
@@ -91,7 +92,7 @@ impl Trust {
             files_of_anybody: config.files_of_anybody,
             doubted: Mutex::default(),
             published: config.published.to_vec(),
-            sealing_key,
+            encryption_key,
         })
     }
 
@@ -102,31 +103,31 @@ impl Trust {
         keys
     }
 
-    pub fn seal(&self, index: &LayerIndex) -> Result<Vec<u8>, IndexError> {
-        self.signer.seal(index)
+    pub fn sign_index(&self, index: &LayerIndex) -> Result<Vec<u8>, IndexError> {
+        self.signer.sign_index(index)
     }
 
     /// Signs that a task's first pieces, by their records, are what its origin has.
-    pub fn seal_pieces(&self, task: TaskId, records: &blake3::Hasher) -> Seal {
+    pub fn sign_pieces(&self, task: TaskId, records: &blake3::Hasher) -> Signature {
         self.signer.sign(&statement(task, records))
     }
 
     /// True when a trusted signer has signed these records of the task.
-    pub fn proves(&self, task: TaskId, records: &blake3::Hasher, seal: &Seal) -> bool {
+    pub fn proves(&self, task: TaskId, records: &blake3::Hasher, signature: &Signature) -> bool {
         let statement = statement(task, records);
         if self.files_of_anybody {
-            is_signed(&statement, seal)
+            is_signed(&statement, signature)
         } else {
-            self.believed().verify(&statement, seal)
+            self.believed().verify(&statement, signature)
         }
     }
 
     /// Opens an index that another peer has sent, in the room that it takes.
-    pub fn open(&self, content: &Content, sealed: &[u8], _: &Room) -> Result<LayerIndex, TrustError> {
+    pub fn open(&self, content: &Content, signed: &[u8], _: &Room) -> Result<LayerIndex, TrustError> {
         // No seed has read an imported file, and it is given out only once all of it has its digest.
         match !content.has_origin() || (content.is_verbatim() && self.files_of_anybody) {
-            true => open_unchanged(sealed),
-            false => self.believed().open(sealed),
+            true => open_unchanged(signed),
+            false => self.believed().open(signed),
         }
     }
 
@@ -149,32 +150,32 @@ impl Trust {
     }
 
     /// Opens a published index and signs it as this peer's word: only seeds need to know the publisher's key.
-    pub fn adopt(&self, sealed: &[u8]) -> Result<(LayerIndex, Vec<u8>), TrustError> {
-        let index = self.believed().open(sealed)?;
+    pub fn adopt(&self, signed: &[u8]) -> Result<(LayerIndex, Vec<u8>), TrustError> {
+        let index = self.believed().open(signed)?;
         // A key that a node has made for itself is known to fewer.
         let is_better = self.signs_for_cluster();
-        Ok((index, if is_better { self.signer.sign_again(sealed)? } else { sealed.to_vec() }))
+        Ok((index, if is_better { self.signer.sign_again(signed)? } else { signed.to_vec() }))
     }
 
     /// True when a trusted signer has signed the index of a task that is here, which the store has found unchanged. Blocks.
     pub fn vouches_for(&self, task: &Layer) -> Result<bool, StoreError> {
         // The index of a layer is taken from nobody else.
-        Ok(!task.reference().is_verbatim() || self.believed().know_signer_of(&task.sealed_index()?))
+        Ok(!task.reference().is_verbatim() || self.believed().know_signer_of(&task.signed_index()?))
     }
 
     /// An index as others are to have it. What this seed has signed with the key that it made for itself, before it was given the cluster's, is
     /// signed anew. Nothing else is: what it took from others stays their word.
-    pub fn vouch(&self, sealed: Bytes) -> Bytes {
-        let is_own = signer_of(&sealed).is_some_and(|signer| signer == self.former_key);
+    pub fn vouch(&self, signed: Bytes) -> Bytes {
+        let is_own = signer_of(&signed).is_some_and(|signer| signer == self.former_key);
         match is_own && !self.has_own_key() && self.signs_for_cluster() {
-            true => self.signer.sign_again(&sealed).map_or(sealed, Bytes::from),
-            false => sealed,
+            true => self.signer.sign_again(&signed).map_or(signed, Bytes::from),
+            false => signed,
         }
     }
 
     /// Says once of each key that a seed gives indexes signed with it, its own or another's, and that they are of no use here.
-    pub fn doubts_seed(&self, seed: &str, sealed: &[u8]) {
-        let Some(public_key) = signer_of(sealed) else { return };
+    pub fn doubts_seed(&self, seed: &str, signed: &[u8]) {
+        let Some(public_key) = signer_of(signed) else { return };
         let mut doubted = self.doubted.lock();
         if doubted.len() >= MAX_DOUBTED && !doubted.contains_key(&public_key) {
             return;

@@ -118,7 +118,7 @@ async fn add(services: &Services, store: &Arc<Store>, directory: &Path, layer: A
 
 /// Checks each chunk once more: no scrub looks at an entry.
 fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
-    let index = open_unchanged(&layer.sealed_index()?)?;
+    let index = open_unchanged(&layer.signed_index()?)?;
     let tree = layer_tree(&index)?;
     if may_be_erofs(tree.node_count(), index.diff_id) {
         return Ok(());

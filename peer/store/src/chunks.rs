@@ -17,7 +17,7 @@ impl Layer {
 
     /// Reads the index where the layer has not been used for a while.
     pub fn chunks(&self) -> Result<Arc<[Chunk]>, StoreError> {
-        self.table.chunks(|| Ok(LayerIndex::chunks_of(&self.sealed_index()?).map_err(TrustError::from)?))
+        self.table.chunks(|| Ok(LayerIndex::chunks_of(&self.signed_index()?).map_err(TrustError::from)?))
     }
 
     /// True where each chunk can be read from the origin by itself.
@@ -27,7 +27,7 @@ impl Layer {
 
     /// Reads the index.
     pub fn spans(&self) -> Result<Spans, StoreError> {
-        let spans = LayerIndex::spans_in(&self.sealed_index()?);
+        let spans = LayerIndex::spans_in(&self.signed_index()?);
         spans.ok_or(StoreError::Damaged {
             path: self.file("index"),
             problem: "it lacks the table that maps chunks to registry byte ranges",
@@ -36,8 +36,8 @@ impl Layer {
 
     /// The trace that was published with the index. Reads the index.
     pub fn published_trace(&self) -> LayerTrace {
-        let sealed = self.has_spans.then(|| self.sealed_index().ok()).flatten();
-        sealed.as_deref().map(LayerIndex::trace_in).unwrap_or_default()
+        let signed = self.has_spans.then(|| self.signed_index().ok()).flatten();
+        signed.as_deref().map(LayerIndex::trace_in).unwrap_or_default()
     }
 
     /// Checks bytes of the device. The digests of a span stand in its frame: without that it counts as lost.

@@ -119,9 +119,9 @@ impl Form {
 }
 
 /// True when a task's frames are all on its device, so that it needs no pack.
-pub(crate) fn needs_no_pack(index: &LayerIndex, sealed: &[u8]) -> bool {
+pub(crate) fn needs_no_pack(index: &LayerIndex, signed: &[u8]) -> bool {
     index.chunks.iter().all(|chunk| matches!(chunk.codec, Codec::Raw | Codec::Zero))
-        && !LayerIndex::has_spans_of_frames(sealed)
+        && !LayerIndex::has_spans_of_frames(signed)
 }
 
 pub(crate) fn memory_file() -> io::Result<File> {

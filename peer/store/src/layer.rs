@@ -56,7 +56,7 @@ pub struct Layer {
     pub(crate) public: AtomicBool,
     pub(crate) table_key: [u8; 32],
     /// Of the index as it lay there at the opening.
-    sealed_hash: blake3::Hash,
+    signed_hash: blake3::Hash,
     /// True when the opening found its bits damaged; what the bits lost is among the claims.
     pub(crate) bits_damaged: bool,
     /// The bytes that the store's limit counts: chunks and frames that are here or claimed to be, and the layer's small files.
@@ -82,15 +82,15 @@ impl Layer {
     /// they say must be confirmed chunk by chunk.
     pub(crate) fn open(directory: &Path, backlog: Arc<Backlog>) -> Result<Self, StoreError> {
         let at = |name: &str| directory.join(name);
-        let sealed = fs::read(at("index")).map_err(StoreError::io(at("index")))?;
-        let index = open_unchanged(&sealed)?;
+        let signed = fs::read(at("index")).map_err(StoreError::io(at("index")))?;
+        let index = open_unchanged(&signed)?;
         let reference = fs::read(at("reference.json")).map_err(StoreError::io(at("reference.json")))?;
         let reference = KeptReference::read(&reference).ok_or(StoreError::Damaged {
             path: at("reference.json"),
             problem: "its content has changed since it was written",
         })?;
         let has_pack = !index.is_file()
-            && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &sealed));
+            && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &signed));
         let forms: &[&str] = if has_pack { &[DEVICE, PACK] } else { &[DEVICE] };
         let bits_damaged = claims::set_aside(directory, forms, index.chunks.len());
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
@@ -102,7 +102,7 @@ impl Layer {
             backlog,
             retained: at(RETAINED).exists().into(),
             public: at(PUBLIC).exists().into(),
-            ..Self::new(reference, directory.to_owned(), index, &sealed, device)
+            ..Self::new(reference, directory.to_owned(), index, &signed, device)
         };
         let chunks = layer.chunks()?;
         if layer.device.file.metadata().is_ok_and(|found| found.len() == layer.content_bytes) {
@@ -110,15 +110,15 @@ impl Layer {
         }
         check_lengths(&layer, &chunks)?;
         set_zero_chunks(&layer, &chunks)?;
-        let kept = count_kept(&layer, &chunks) + Self::overhead_bytes(sealed.len(), chunks.len());
+        let kept = count_kept(&layer, &chunks) + Self::overhead_bytes(signed.len(), chunks.len());
         layer.kept.add(kept);
         Ok(layer)
     }
 
     /// A task that has its device and nothing else.
-    fn new(reference: Content, directory: PathBuf, index: LayerIndex, sealed: &[u8], device: Form) -> Self {
+    fn new(reference: Content, directory: PathBuf, index: LayerIndex, signed: &[u8], device: Form) -> Self {
         Self {
-            sealed_hash: blake3::hash(sealed),
+            signed_hash: blake3::hash(signed),
             small: None,
             bits_damaged: false,
             pack_id: PackId { layer: index.layer, table: table_hash(&index.chunks) },
@@ -133,7 +133,7 @@ impl Layer {
             retained: AtomicBool::new(false),
             public: AtomicBool::new(false),
             table_key: table_key(&index.chunks),
-            has_spans: LayerIndex::has_spans(sealed),
+            has_spans: LayerIndex::has_spans(signed),
             table: Table::new(index.chunks),
             kept: Arc::default(),
             last_use: LastUse::default(),
@@ -150,9 +150,9 @@ impl Layer {
 
     /// The bytes that a layer takes before its first chunk: the index, two files of bits, `reference.json`, `boot`, the directory,
     /// and the end of the pack, in whole blocks.
-    pub(crate) fn overhead_bytes(sealed_bytes: usize, chunks: usize) -> u64 {
+    pub(crate) fn overhead_bytes(signed_bytes: usize, chunks: usize) -> u64 {
         let blocks = |bytes: usize| (bytes as u64).next_multiple_of(BLOCK_BYTES);
-        blocks(sealed_bytes) + 2 * blocks(2 * chunks.div_ceil(8)) + 4 * BLOCK_BYTES
+        blocks(signed_bytes) + 2 * blocks(2 * chunks.div_ceil(8)) + 4 * BLOCK_BYTES
     }
 
     /// The same layer under the name that its directory is about to get.
@@ -234,41 +234,41 @@ impl Layer {
     }
 
     /// The index as it was signed; never one that was damaged since.
-    pub fn sealed_index(&self) -> Result<Vec<u8>, StoreError> {
+    pub fn signed_index(&self) -> Result<Vec<u8>, StoreError> {
         if let Some(small) = &self.small {
-            return Ok(small.sealed.clone());
+            return Ok(small.signed.clone());
         }
         let path = self.directory.join("index");
-        let sealed = fs::read(&path).map_err(StoreError::io(path))?;
-        self.check_index(&sealed)?;
-        Ok(sealed)
+        let signed = fs::read(&path).map_err(StoreError::io(path))?;
+        self.check_index(&signed)?;
+        Ok(signed)
     }
 
     /// The same for many who are sent it at once: one copy for all of them.
     pub fn shared_index(&self) -> Result<Arc<Vec<u8>>, StoreError> {
         let mut shared = self.shared_index.lock();
-        if let Some(sealed) = shared.upgrade() {
-            return Ok(sealed);
+        if let Some(signed) = shared.upgrade() {
+            return Ok(signed);
         }
-        let sealed = Arc::new(self.sealed_index()?);
-        *shared = Arc::downgrade(&sealed);
-        Ok(sealed)
+        let signed = Arc::new(self.signed_index()?);
+        *shared = Arc::downgrade(&signed);
+        Ok(signed)
     }
 
     /// True when this is the very index that the task was opened with.
-    pub fn has_index(&self, sealed: &[u8]) -> bool {
-        blake3::hash(sealed) == self.sealed_hash
+    pub fn has_index(&self, signed: &[u8]) -> bool {
+        blake3::hash(signed) == self.signed_hash
     }
 
     /// True when this is an index of the same chunks, as somebody signed it.
-    pub(crate) fn check_index(&self, sealed: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn check_index(&self, signed: &[u8]) -> Result<(), StoreError> {
         // Every follower is served one: taking it apart each time would cost more than sending it.
-        if self.has_index(sealed) {
+        if self.has_index(signed) {
             return Ok(());
         }
-        let index = open_unchanged(sealed)?;
+        let index = open_unchanged(signed)?;
         if (PackId { layer: index.layer, table: table_hash(&index.chunks) }) != self.pack_id
-            || (self.has_spans && !LayerIndex::has_spans(sealed))
+            || (self.has_spans && !LayerIndex::has_spans(signed))
         {
             let path = self.directory.join("index");
             return Err(StoreError::Damaged { path, problem: "it describes different chunks" });

@@ -87,7 +87,7 @@ impl Scrub {
         }
         let path = layer.file("index");
         let whole = match read(&path).map_err(StoreError::io(&path)) {
-            Ok(sealed) => layer.check_index(&sealed).is_ok(),
+            Ok(signed) => layer.check_index(&signed).is_ok(),
             Err(error) if error.is_unreadable() => false,
             Err(error) => return Err(error),
         };
@@ -197,13 +197,13 @@ impl Scrub {
 
 impl Store {
     /// Replaces a damaged index by the same one of another peer. The caller has verified its signature.
-    pub fn mend_index(&self, layer: &Layer, sealed: &[u8]) -> Result<(), StoreError> {
-        layer.check_index(sealed)?;
+    pub fn mend_index(&self, layer: &Layer, signed: &[u8]) -> Result<(), StoreError> {
+        layer.check_index(signed)?;
         if layer.is_small() {
             return Ok(());
         }
         let path = layer.file("index");
-        replace(&path, sealed).map_err(StoreError::io(path))
+        replace(&path, signed).map_err(StoreError::io(path))
     }
 
     pub(crate) fn found_damaged_file(&self, layer: &Layer, name: &str) {

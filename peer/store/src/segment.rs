@@ -60,7 +60,7 @@ pub(crate) enum Found {
 pub(crate) struct Record {
     pub reference: Content,
     pub index: LayerIndex,
-    pub sealed: Vec<u8>,
+    pub signed: Vec<u8>,
     /// As long as the device.
     pub data: Vec<u8>,
 }
@@ -172,14 +172,14 @@ impl Slot {
 
 impl Record {
     /// True of a task that belongs into a segment.
-    pub fn fits(reference: &Content, index: &LayerIndex, sealed: &[u8]) -> bool {
+    pub fn fits(reference: &Content, index: &LayerIndex, signed: &[u8]) -> bool {
         Self::may_hold(reference)
             && index.is_file()
             && index.layer == reference.task()
             && index.device_bytes() <= SMALL_FILE_BYTES
             && index.chunks.len() <= 1
             && index.chunks.iter().all(|piece| matches!(piece.codec, Codec::Raw | Codec::Zero))
-            && json(reference).len() + sealed.len() <= MOST_DESCRIPTION_BYTES
+            && json(reference).len() + signed.len() <= MOST_DESCRIPTION_BYTES
     }
 
     /// Files at rest in segments are not announced, and nobody would find an imported one.
@@ -187,21 +187,21 @@ impl Record {
         reference.is_verbatim() && reference.has_origin()
     }
 
-    pub fn encode(reference: &Content, sealed: &[u8], data: &[u8]) -> Vec<u8> {
+    pub fn encode(reference: &Content, signed: &[u8], data: &[u8]) -> Vec<u8> {
         let reference = json(reference);
-        let lengths = [reference.len(), sealed.len()].map(|bytes| (bytes as u32).to_le_bytes());
+        let lengths = [reference.len(), signed.len()].map(|bytes| (bytes as u32).to_le_bytes());
         let end = data.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        [lengths.as_flattened(), &reference, sealed, &data[..end]].concat()
+        [lengths.as_flattened(), &reference, signed, &data[..end]].concat()
     }
 
     /// Nothing unless it is this task, and its piece has the hash that its index names.
     pub fn decode(task: TaskId, record: &[u8]) -> Option<Self> {
         let (reference_bytes, rest) = record.split_first_chunk()?;
-        let (sealed_bytes, rest) = rest.split_first_chunk()?;
+        let (signed_bytes, rest) = rest.split_first_chunk()?;
         let (reference, rest) = rest.split_at_checked(u32::from_le_bytes(*reference_bytes) as usize)?;
-        let (sealed, piece) = rest.split_at_checked(u32::from_le_bytes(*sealed_bytes) as usize)?;
-        let (reference, index) = (serde_json::from_slice(reference).ok()?, LayerIndex::decode(sealed).ok()?);
-        if index.layer != task || !Self::fits(&reference, &index, sealed) {
+        let (signed, piece) = rest.split_at_checked(u32::from_le_bytes(*signed_bytes) as usize)?;
+        let (reference, index) = (serde_json::from_slice(reference).ok()?, LayerIndex::decode(signed).ok()?);
+        if index.layer != task || !Self::fits(&reference, &index, signed) {
             return None;
         }
         let mut data = vec![0; index.device_bytes() as usize];
@@ -210,7 +210,7 @@ impl Record {
             Some(chunk) if chunk.codec == Codec::Raw => hash(&data) == chunk.hash,
             _ => piece.is_empty(),
         };
-        is_right.then(|| Self { reference, index, sealed: sealed.to_vec(), data })
+        is_right.then(|| Self { reference, index, signed: signed.to_vec(), data })
     }
 }
 

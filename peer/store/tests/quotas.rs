@@ -27,7 +27,7 @@ fn keep(store: &Store, task: &Task, pieces: usize) {
     for piece in &task.pieces[..pieces] {
         piece.push(store, &staging).unwrap();
     }
-    store.commit(&staging, &task.index, &task.sealed).unwrap();
+    store.commit(&staging, &task.index, &task.signed).unwrap();
 }
 
 fn held<const N: usize>(store: &Store, tasks: &[Task; N]) -> [bool; N] {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use d7y_store::{Layer, Scrub, Scrubbed, Store};
 use d7y_types::{ChunkHash, Content};
 
-use fixture::{CHUNK_BYTES, Fixture, commit, fixture, layer_of, new_store, open, options, read, seal};
+use fixture::{CHUNK_BYTES, Fixture, commit, fixture, layer_of, new_store, open, options, read, sign_index};
 
 const FILES: [&str; 7] = ["index", "device", "device.bits", "pack", "pack.bits", "reference.json", "boot"];
 
@@ -133,7 +133,7 @@ impl Rig {
             let (read, zeros) = (read(&layer, n as u32), vec![0; CHUNK_BYTES]);
             assert!(&read == if data.is_empty() { &zeros } else { data }, "{case}: chunk {n}");
         }
-        assert_eq!(layer.sealed_index().unwrap(), self.fixture.sealed, "{case}");
+        assert_eq!(layer.signed_index().unwrap(), self.fixture.signed, "{case}");
         assert_eq!(layer.reference(), &Content::from(&self.fixture.reference), "{case}");
         let before = self.damaged();
         assert!(self.scrub().iter().all(|look| !look.data_lost && !look.frame_lost), "{case}");
@@ -282,15 +282,15 @@ fn a_mounted_layer_keeps_its_place_and_takes_its_index_from_a_peer() {
     let layer = rig.layer().unwrap();
     rig.store.pin([layer.digest()]);
     flip(&rig.file("index"), 150);
-    assert!(layer.sealed_index().is_err(), "no peer is given it");
+    assert!(layer.signed_index().is_err(), "no peer is given it");
     assert!(!Scrub::begin(&rig.store, &layer).unwrap().check_files().unwrap());
     assert!(!rig.store.drop_damaged(&layer).unwrap() && rig.store.holds(&layer));
 
     let mut other = fixture(1);
     other.index.chunks[1].hash = ChunkHash([9; 32]);
-    let other = seal(&other.index);
+    let other = sign_index(&other.index);
     rig.store.mend_index(&layer, &other).unwrap_err();
-    rig.store.mend_index(&layer, &rig.fixture.sealed).unwrap();
+    rig.store.mend_index(&layer, &rig.fixture.signed).unwrap();
     rig.assert_whole("mended");
 }
 

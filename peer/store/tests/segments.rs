@@ -24,7 +24,7 @@ fn gives(store: &Store, file: &Small) -> bool {
     let mut bytes = Vec::new();
     layer.open_device().unwrap().read_to_end(&mut bytes).unwrap();
     assert!(layer.readable().is_full() && bytes == file.data);
-    assert!(layer.sealed_index().unwrap() == file.sealed && *layer.reference() == file.content);
+    assert!(layer.signed_index().unwrap() == file.signed && *layer.reference() == file.content);
     true
 }
 
@@ -64,7 +64,7 @@ fn small_files_share_a_segment_also_after_a_restart() {
 fn a_piece_that_comes_after_its_index_is_kept_and_cannot_be_changed() {
     let directory = tempfile::tempdir().unwrap();
     let (store, file) = (Arc::new(open(directory.path(), ROOMY)), small(1, 100));
-    let layer = store.commit(&store.stage(&file.content).unwrap(), &file.index, &file.sealed).unwrap();
+    let layer = store.commit(&store.stage(&file.content).unwrap(), &file.index, &file.signed).unwrap();
     assert!(layer.frame(0).is_none() && !store.has_whole(layer.digest()));
     layer.retain().unwrap();
     store.keep(&layer, 0, &file.data, &file.data).unwrap();
@@ -84,7 +84,7 @@ fn a_file_that_is_larger_than_was_said_gets_a_directory_and_no_memory() {
     let staging = store.stage(&file.content).unwrap();
     let pushed = store.push(&staging, file.index.chunks[0], &file.data);
     assert!(matches!(pushed, Err(StoreError::Full(_))), "{pushed:?}");
-    let layer = store.commit(&staging, &file.index, &file.sealed).unwrap();
+    let layer = store.commit(&staging, &file.index, &file.signed).unwrap();
     store.keep(&layer, 0, &file.data, &file.data).unwrap();
     assert!(layer.paths().index.exists() && gives(&store, &file));
 }

@@ -66,7 +66,7 @@ fn a_layer_that_rests_is_as_it_was_when_it_is_wanted() {
     store.pin([]);
     store.rest(Duration::ZERO);
     assert!(layer.chunks().is_err() && layer.frame(0).is_some(), "peers still get what is here");
-    fs::write(&index, &fixture.sealed).unwrap();
+    fs::write(&index, &fixture.signed).unwrap();
     assert!(!store.forget_if_damaged(&layer));
     store.rest(Duration::ZERO);
     fs::write(&index, "damaged").unwrap();
@@ -81,7 +81,7 @@ fn a_staged_chunk_that_the_index_does_not_confirm_is_not_readable() {
     let mut forged = fixture.index.chunks[1];
     forged.hash = ChunkHash([9; 32]);
     store.push(&staging, forged, &fixture.data[1]).unwrap();
-    let layer = store.commit(&staging, &fixture.index, &fixture.sealed).unwrap();
+    let layer = store.commit(&staging, &fixture.index, &fixture.signed).unwrap();
     assert!(layer.readable().get(0));
     assert!(!layer.readable().get(1));
 }
@@ -122,7 +122,7 @@ fn staged_bytes_do_not_show_where_the_index_says_zeros() {
         store.push(&staging, chunk, &garbage).unwrap();
         previous = chunk;
     }
-    let layer = store.commit(&staging, &fixture.index, &fixture.sealed).unwrap();
+    let layer = store.commit(&staging, &fixture.index, &fixture.signed).unwrap();
     assert_eq!(bits(&layer)[0], [true, false, true, false]);
     assert!(read(&layer, 2).iter().all(|byte| *byte == 0), "staged bytes lie in the hole");
     assert_eq!(layer.read_frame(0).unwrap(), fixture.frames[0]);
@@ -332,15 +332,15 @@ fn a_store_in_use_or_of_another_version_is_refused() {
 fn a_layer_with_a_damaged_index_is_dropped_and_the_rest_kept() {
     let good = fixture(1);
     let bad = fixture(20);
-    let places = [0, 150, bad.sealed.len() - 200, bad.sealed.len() - 97, bad.sealed.len() - 1];
+    let places = [0, 150, bad.signed.len() - 200, bad.signed.len() - 97, bad.signed.len() - 1];
     for at in places {
         let (directory, store) = new_store(1 << 30);
         commit(&store, &good, 4);
         let broken = commit(&store, &bad, 4).paths().index;
         drop(store);
-        let mut sealed = bad.sealed.clone();
-        sealed[at] ^= 1;
-        fs::write(broken, sealed).unwrap();
+        let mut signed = bad.signed.clone();
+        signed[at] ^= 1;
+        fs::write(broken, signed).unwrap();
         let store = open(directory.path(), 1 << 30);
         assert!(store.layer(good.reference.digest).is_some());
         assert!(store.layer(bad.reference.digest).is_none(), "a flip at {at} went unseen");

@@ -235,8 +235,10 @@ impl OpenAnswers {
                 ONE_CONNECTION => Opened::OneConnection,
                 _ => Opened::Working,
             })),
-            Kind::Seal => match payload.as_array() {
-                Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),
+            Kind::Signature => match payload.as_array() {
+                Some(signature) => {
+                    Ok(Some(Opened::Signature { pieces: header.number, signature: *signature }))
+                }
                 None => Err(WireError::Protocol("a malformed signature")),
             },
             Kind::Following if payload.len() > MAX_REQUEST_BYTES as usize => {

@@ -80,7 +80,7 @@ pub(crate) enum Kind {
     Have = 23,
     Working = 24,
     Following = 25,
-    Seal = 26,
+    Signature = 26,
     Elsewhere = 27,
     SupplyWanted = 28,
     Batch = 29,

@@ -84,8 +84,14 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
             lanes.send_stored(Lane::Background, stored).await
         }
         // Behind the pieces that it is of.
-        Opening::Seal { pieces, seal } => {
-            lanes.send(Lane::Background, Header::new(Kind::Seal, OPENED, pieces, seal.len()), &seal).await
+        Opening::Signature { pieces, signature } => {
+            lanes
+                .send(
+                    Lane::Background,
+                    Header::new(Kind::Signature, OPENED, pieces, signature.len()),
+                    &signature,
+                )
+                .await
         }
         Opening::Working => say(Kind::Working, OPENED, 0, &[]).await,
         Opening::Supplied => say(Kind::Working, OPENED, SUPPLIED, &[]).await,
@@ -104,8 +110,8 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
             let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
             say(Kind::Following, OPENED, 0, &peers).await
         }
-        Opening::Index(sealed) => {
-            for part in sealed.chunks(PART_BYTES) {
+        Opening::Index(signed) => {
+            for part in signed.chunks(PART_BYTES) {
                 say(Kind::Index, OPENED, 0, part).await;
             }
             say(Kind::IndexEnd, OPENED, 0, &[]).await

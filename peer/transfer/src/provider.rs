@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_identity::Party;
-use d7y_image::Seal;
+use d7y_image::Signature;
 use d7y_types::{FailureCode, Lane, PackId};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
@@ -67,9 +67,9 @@ pub enum Opening<F = Region> {
     /// The peer of which the server receives the task, the one of which that peer does, and so on.
     Following(Vec<String>),
     /// The first so many staged pieces are what the origin has, by this signature.
-    Seal {
+    Signature {
         pieces: u32,
-        seal: Seal,
+        signature: Signature,
     },
     Index(Bytes),
     /// At this `host:port` a peer is being sent the same, and passes it on.
@@ -107,7 +107,7 @@ impl Feeder {
     /// Pieces and seals wait for the client's credit once a few are queued; nothing else does. Fails when the asker is gone.
     pub async fn send(&self, opening: Opening) -> Result<(), SendError<Opening>> {
         match opening {
-            Opening::Staged { .. } | Opening::Seal { .. } => self.pieces.send(opening).await,
+            Opening::Staged { .. } | Opening::Signature { .. } => self.pieces.send(opening).await,
             _ => self.status.send(opening).await,
         }
     }

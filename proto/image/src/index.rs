@@ -120,7 +120,7 @@ impl LayerIndex {
         first..last.max(first)
     }
 
-    /// The encoding without the signature trailer; `IndexSigner::seal` appends it.
+    /// The encoding without the signature trailer; `IndexSigner::sign_index` appends it.
     pub fn encode(&self) -> Result<Vec<u8>, IndexError> {
         if self.bootstrap.len() > MAX_BOOTSTRAP_BYTES {
             return Err(IndexError::Limit("bootstrap bytes"));
@@ -164,42 +164,42 @@ impl LayerIndex {
     }
 
     /// The chunks of a sealed index, without the rest of it.
-    pub fn chunks_of(mut sealed: &[u8]) -> Result<Vec<Chunk>, IndexError> {
-        let count = take_header(&mut sealed)?.u32(12);
-        take_chunks(&mut sealed, count as usize)
+    pub fn chunks_of(mut signed: &[u8]) -> Result<Vec<Chunk>, IndexError> {
+        let count = take_header(&mut signed)?.u32(12);
+        take_chunks(&mut signed, count as usize)
     }
 
     /// The samples in a sealed index, without the rest of it; none where it is malformed.
-    pub fn samples_in(sealed: &[u8]) -> Samples {
-        stored_in(sealed).and_then(Samples::behind).unwrap_or_default()
+    pub fn samples_in(signed: &[u8]) -> Samples {
+        stored_in(signed).and_then(Samples::behind).unwrap_or_default()
     }
 
     /// The same for checkpoints.
-    pub fn checkpoints_in(sealed: &[u8]) -> Checkpoints {
-        stored_in(sealed).and_then(Checkpoints::behind).unwrap_or_default()
+    pub fn checkpoints_in(signed: &[u8]) -> Checkpoints {
+        stored_in(signed).and_then(Checkpoints::behind).unwrap_or_default()
     }
 
     /// The same for the trace.
-    pub fn trace_in(sealed: &[u8]) -> LayerTrace {
-        let behind = |stored| LayerTrace::behind(stored, Fields(sealed).u32(12));
-        stored_in(sealed).map(behind).unwrap_or_default()
+    pub fn trace_in(signed: &[u8]) -> LayerTrace {
+        let behind = |stored| LayerTrace::behind(stored, Fields(signed).u32(12));
+        stored_in(signed).map(behind).unwrap_or_default()
     }
 
     /// True if the index says where the registry has each chunk.
-    pub fn has_spans(sealed: &[u8]) -> bool {
-        Self::has_spans_of_frames(sealed) || stored_in(sealed).is_some_and(segments::are_behind)
+    pub fn has_spans(signed: &[u8]) -> bool {
+        Self::has_spans_of_frames(signed) || stored_in(signed).is_some_and(segments::are_behind)
     }
 
     /// True if the registry has the chunks' frames, as in a foreign format or a published copy.
-    pub fn has_spans_of_frames(sealed: &[u8]) -> bool {
-        stored_in(sealed).is_some_and(Spans::are_behind)
+    pub fn has_spans_of_frames(signed: &[u8]) -> bool {
+        stored_in(signed).is_some_and(Spans::are_behind)
     }
 
     /// The span table in a sealed index; `None` without one, and where it is not that of the chunks.
-    pub fn spans_in(sealed: &[u8]) -> Option<Spans> {
-        let (chunks, stored) = (Self::chunks_of(sealed).ok()?, stored_in(sealed)?);
+    pub fn spans_in(signed: &[u8]) -> Option<Spans> {
+        let (chunks, stored) = (Self::chunks_of(signed).ok()?, stored_in(signed)?);
         if let Some(segments) = segments::behind(stored, chunks.len() as u32) {
-            let blob = Sha256Digest(Fields(sealed).array(16));
+            let blob = Sha256Digest(Fields(signed).array(16));
             return Spans::of_segments(blob, &chunks, segments).with_start_pack_behind(stored);
         }
         let spans = Spans::behind(stored, chunks.len())?;
@@ -211,12 +211,12 @@ impl LayerIndex {
     }
 
     /// Parses a sealed index. Proves only that it is well formed: trust comes from `TrustedKeys::open`.
-    pub fn decode(sealed: &[u8]) -> Result<Self, IndexError> {
-        if sealed.len() > MAX_INDEX_BYTES {
+    pub fn decode(signed: &[u8]) -> Result<Self, IndexError> {
+        if signed.len() > MAX_INDEX_BYTES {
             return Err(IndexError::Limit("index bytes"));
         }
-        let body = sealed.len().checked_sub(TRAILER_BYTES).ok_or(IndexError::Length("trailer"))?;
-        let mut input = &sealed[..body];
+        let body = signed.len().checked_sub(TRAILER_BYTES).ok_or(IndexError::Length("trailer"))?;
+        let mut input = &signed[..body];
         let header = take_header(&mut input)?;
         let [layer, diff_id] = [16, 48].map(|at| Sha256Digest(header.array(at)));
         let [chunk_count, implied_count, bootstrap_bytes, stored_bytes] =
@@ -266,11 +266,11 @@ pub fn decode_span_in<B: DerefMut<Target = [u8]>>(
 }
 
 /// The bootstrap as it is stored, with the frames behind it.
-fn stored_in(sealed: &[u8]) -> Option<&[u8]> {
-    let header = Fields(sealed.get(..INDEX_HEADER_BYTES)?);
+fn stored_in(signed: &[u8]) -> Option<&[u8]> {
+    let header = Fields(signed.get(..INDEX_HEADER_BYTES)?);
     let [chunks, implied, stored] = [12, 80, 88].map(|at| header.u32(at) as usize);
     let at = INDEX_HEADER_BYTES + chunks.checked_mul(CHUNK_RECORD_BYTES)?.checked_add(implied * 8)?;
-    sealed.get(at..at.checked_add(stored)?)
+    signed.get(at..at.checked_add(stored)?)
 }
 
 fn take_header<'a>(input: &mut &'a [u8]) -> Result<Fields<'a>, IndexError> {
@@ -332,7 +332,7 @@ mod tests {
         }
     }
 
-    fn sealed(index: &LayerIndex) -> Vec<u8> {
+    fn signed(index: &LayerIndex) -> Vec<u8> {
         let mut out = index.encode().unwrap();
         out.extend([0; TRAILER_BYTES]);
         out
@@ -348,10 +348,10 @@ mod tests {
             ..index()
         };
         for index in [index(), empty] {
-            let sealed = sealed(&index);
-            assert_eq!(LayerIndex::decode(&sealed).unwrap(), index);
-            assert_eq!(LayerIndex::samples_in(&sealed), index.samples);
-            assert_eq!(LayerIndex::chunks_of(&sealed).unwrap(), index.chunks);
+            let signed = signed(&index);
+            assert_eq!(LayerIndex::decode(&signed).unwrap(), index);
+            assert_eq!(LayerIndex::samples_in(&signed), index.samples);
+            assert_eq!(LayerIndex::chunks_of(&signed).unwrap(), index.chunks);
         }
         let (index, blocks) = (index(), 4096);
         assert_eq!(index.device_bytes(), (18 + (1 << 20)) * blocks);
@@ -386,14 +386,14 @@ mod tests {
             let mut index = index();
             let hash = ChunkHash([hash; 32]);
             index.chunks[1] = Chunk { blocks, frame_bytes, codec, hash, ..index.chunks[1] };
-            let found = LayerIndex::decode(&sealed(&index));
+            let found = LayerIndex::decode(&signed(&index));
             assert!(found.is_err(), "{blocks} blocks, {frame_bytes} bytes, {codec:?} were accepted");
         }
     }
 
     #[test]
     fn hostile_bytes_give_an_error_and_not_a_panic() {
-        let good = sealed(&index());
+        let good = signed(&index());
         for length in 0..good.len() {
             assert!(LayerIndex::decode(&good[..length]).is_err(), "cut to {length}");
         }

@@ -59,4 +59,4 @@ pub use tar::{
 };
 pub use trace::LayerTrace;
 pub use tree::{MAX_NAME_BYTES, MODE_MASK, Node, NodeId, NodeKind, Tree, TreeError};
-pub use trust::{IndexSigner, Seal, TrustError, TrustedKeys, is_signed, open_unchanged, signer_of};
+pub use trust::{IndexSigner, Signature, TrustError, TrustedKeys, is_signed, open_unchanged, signer_of};

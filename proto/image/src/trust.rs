@@ -6,7 +6,7 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use crate::fields::record;
 use crate::index::{IndexError, LayerIndex};
 
-/// Public key (32) and Ed25519 signature (64) at the end of a sealed index.
+/// Public key (32) and Ed25519 signature (64) at the end of a signed index.
 pub(crate) const TRAILER_BYTES: usize = 96;
 const KEY_BYTES: usize = 32;
 
@@ -23,7 +23,7 @@ pub enum TrustError {
 }
 
 /// A public key and its signature of a statement.
-pub type Seal = [u8; TRAILER_BYTES];
+pub type Signature = [u8; TRAILER_BYTES];
 
 /// Signs the indexes that this process builds.
 pub struct IndexSigner(Ed25519KeyPair);
@@ -40,21 +40,21 @@ impl IndexSigner {
     }
 
     /// Signs something else than an index, which no index begins with.
-    pub fn sign(&self, statement: &[u8]) -> Seal {
+    pub fn sign(&self, statement: &[u8]) -> Signature {
         record(&[(0, &self.public_key()), (KEY_BYTES, self.0.sign(statement).as_ref())])
     }
 
     /// The same index with this signature in the place of the one that it has.
-    pub fn sign_again(&self, sealed: &[u8]) -> Result<Vec<u8>, IndexError> {
-        let (body, _) = split(sealed)?;
+    pub fn sign_again(&self, signed: &[u8]) -> Result<Vec<u8>, IndexError> {
+        let (body, _) = split(signed)?;
         Ok([body, &self.sign(body)].concat())
     }
 
     /// Encodes and signs.
-    pub fn seal(&self, index: &LayerIndex) -> Result<Vec<u8>, IndexError> {
+    pub fn sign_index(&self, index: &LayerIndex) -> Result<Vec<u8>, IndexError> {
         let mut out = index.encode()?;
-        let seal = self.sign(&out);
-        out.extend(seal);
+        let signature = self.sign(&out);
+        out.extend(signature);
         Ok(out)
     }
 }
@@ -74,48 +74,48 @@ impl TrustedKeys {
     }
 
     /// Whether one of these keys signed the statement.
-    pub fn verify(&self, statement: &[u8], seal: &Seal) -> bool {
-        self.0.iter().any(|trusted| *trusted == seal[..KEY_BYTES]) && is_signed(statement, seal)
+    pub fn verify(&self, statement: &[u8], signature: &Signature) -> bool {
+        self.0.iter().any(|trusted| *trusted == signature[..KEY_BYTES]) && is_signed(statement, signature)
     }
 
     /// Whether the index names one of these keys as its signer's. That it is true is for [`open_unchanged`] to find.
-    pub fn know_signer_of(&self, sealed: &[u8]) -> bool {
-        split(sealed).is_ok_and(|(_, seal)| self.0.iter().any(|trusted| seal.starts_with(trusted)))
+    pub fn know_signer_of(&self, signed: &[u8]) -> bool {
+        split(signed).is_ok_and(|(_, signature)| self.0.iter().any(|trusted| signature.starts_with(trusted)))
     }
 
     /// Checks that one of these keys signed the index, then parses it.
-    pub fn open(&self, sealed: &[u8]) -> Result<LayerIndex, TrustError> {
-        split(sealed)?;
-        if !self.know_signer_of(sealed) {
+    pub fn open(&self, signed: &[u8]) -> Result<LayerIndex, TrustError> {
+        split(signed)?;
+        if !self.know_signer_of(signed) {
             return Err(TrustError::UnknownKey);
         }
-        open_unchanged(sealed)
+        open_unchanged(signed)
     }
 }
 
 /// The public key that an index says it is signed with, in hex.
-pub fn signer_of(sealed: &[u8]) -> Option<String> {
-    split(sealed).ok().map(|(_, seal)| hex::encode(&seal[..KEY_BYTES]))
+pub fn signer_of(signed: &[u8]) -> Option<String> {
+    split(signed).ok().map(|(_, signature)| hex::encode(&signature[..KEY_BYTES]))
 }
 
-/// Whether the key in the seal has signed the statement, whoever has that key.
-pub fn is_signed(statement: &[u8], seal: &Seal) -> bool {
-    let (key, signature) = seal.split_at(KEY_BYTES);
-    UnparsedPublicKey::new(&ED25519, key).verify(statement, signature).is_ok()
+/// Whether the key in the signature has signed the statement, whoever has that key.
+pub fn is_signed(statement: &[u8], signature: &Signature) -> bool {
+    let (key, ed25519) = signature.split_at(KEY_BYTES);
+    UnparsedPublicKey::new(&ED25519, key).verify(statement, ed25519).is_ok()
 }
 
 /// Opens an index that this node has taken on trust before: every bit is as its signer left it, whoever that was. For
 /// what was on disk meanwhile; keys that the configuration no longer names stop new indexes, not mounted ones.
-pub fn open_unchanged(sealed: &[u8]) -> Result<LayerIndex, TrustError> {
-    let (body, seal) = split(sealed)?;
-    if !is_signed(body, seal) {
+pub fn open_unchanged(signed: &[u8]) -> Result<LayerIndex, TrustError> {
+    let (body, signature) = split(signed)?;
+    if !is_signed(body, signature) {
         return Err(TrustError::Signature);
     }
-    Ok(LayerIndex::decode(sealed)?)
+    Ok(LayerIndex::decode(signed)?)
 }
 
-fn split(sealed: &[u8]) -> Result<(&[u8], &Seal), IndexError> {
-    sealed.split_last_chunk().ok_or(IndexError::Length("trailer"))
+fn split(signed: &[u8]) -> Result<(&[u8], &Signature), IndexError> {
+    signed.split_last_chunk().ok_or(IndexError::Length("trailer"))
 }
 
 fn decode_hex(text: &str) -> Option<[u8; KEY_BYTES]> {
@@ -138,23 +138,23 @@ mod tests {
 
     #[test]
     fn only_trusted_and_unchanged_indexes_open() {
-        let sealed = signer("1").seal(&index()).unwrap();
+        let signed = signer("1").sign_index(&index()).unwrap();
         let public_key = signer("1").public_key();
-        assert_eq!(signer_of(&sealed).and_then(|key| decode_hex(&key)), Some(public_key));
+        assert_eq!(signer_of(&signed).and_then(|key| decode_hex(&key)), Some(public_key));
         let mut trusted = TrustedKeys::default();
-        assert!(matches!(trusted.open(&sealed), Err(TrustError::UnknownKey)));
+        assert!(matches!(trusted.open(&signed), Err(TrustError::UnknownKey)));
         trusted.add(signer("2").public_key());
-        assert!(matches!(trusted.open(&sealed), Err(TrustError::UnknownKey)));
+        assert!(matches!(trusted.open(&signed), Err(TrustError::UnknownKey)));
         trusted.add(signer("1").public_key());
-        assert_eq!(trusted.open(&sealed).unwrap(), index());
-        for at in 0..sealed.len() {
-            let mut bad = sealed.clone();
+        assert_eq!(trusted.open(&signed).unwrap(), index());
+        for at in 0..signed.len() {
+            let mut bad = signed.clone();
             bad[at] ^= 1;
             assert!(trusted.open(&bad).is_err(), "a flip at {at} went unseen");
             assert!(open_unchanged(&bad).is_err(), "a flip at {at} went unseen without keys");
-            assert!(trusted.open(&sealed[..at]).is_err(), "a cut at {at} went unseen");
+            assert!(trusted.open(&signed[..at]).is_err(), "a cut at {at} went unseen");
         }
-        assert_eq!(open_unchanged(&sealed).unwrap(), index());
+        assert_eq!(open_unchanged(&signed).unwrap(), index());
     }
 
     #[test]

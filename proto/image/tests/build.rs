@@ -351,9 +351,9 @@ fn what_follows_a_checkpoint_is_made_without_what_comes_before() {
         };
         let spec = layer_ref(&blob, &archive, compression);
         let index = build_layer(&spec, &*blob, &mut Store::new(), &options).unwrap();
-        let mut sealed = index.encode().unwrap();
-        sealed.extend([0; 96]);
-        let checkpoints = LayerIndex::checkpoints_in(&sealed);
+        let mut signed = index.encode().unwrap();
+        signed.extend([0; 96]);
+        let checkpoints = LayerIndex::checkpoints_in(&signed);
         assert_eq!(checkpoints, index.checkpoints);
         assert!(checkpoints.before(0).is_none());
         let all = 0..index.chunks.len() as u32;

@@ -58,8 +58,8 @@ fn published(blob: &[u8], archive: &[u8], compression: Compression, workers: usi
 }
 
 /// Decodes each segment from its range alone. Returns the ranges, and the chunks that match their hashes.
-fn decode(sealed: &[u8], blob: &[u8]) -> (Vec<ByteRange>, BTreeSet<u32>) {
-    let (Some(spans), Ok(chunks)) = (LayerIndex::spans_in(sealed), LayerIndex::chunks_of(sealed)) else {
+fn decode(signed: &[u8], blob: &[u8]) -> (Vec<ByteRange>, BTreeSet<u32>) {
+    let (Some(spans), Ok(chunks)) = (LayerIndex::spans_in(signed), LayerIndex::chunks_of(signed)) else {
         return Default::default();
     };
     let places = (0..).zip(&spans.places).filter(|(_, place)| !place.range.is_empty());
@@ -75,8 +75,8 @@ fn decode(sealed: &[u8], blob: &[u8]) -> (Vec<ByteRange>, BTreeSet<u32>) {
     (units.into_values().collect(), right)
 }
 
-fn chunks_with_data(sealed: &[u8]) -> BTreeSet<u32> {
-    let chunks = (0..).zip(LayerIndex::chunks_of(sealed).unwrap());
+fn chunks_with_data(signed: &[u8]) -> BTreeSet<u32> {
+    let chunks = (0..).zip(LayerIndex::chunks_of(signed).unwrap());
     chunks.filter(|(_, chunk)| chunk.codec != Codec::Zero).map(|(number, _)| number).collect()
 }
 
@@ -93,11 +93,11 @@ proptest! {
             (members, Compression::Gzip, 4, 4),
             (compress(&archive, Compression::Zstd), Compression::Zstd, 2, 1),
         ] {
-            let sealed = published(&blob, &archive, compression, workers).unwrap();
-            let (ranges, right) = decode(&sealed, &blob);
-            prop_assert_eq!(right, chunks_with_data(&sealed), "{:?}: {:?} of {}", compression, ranges, blob.len());
+            let signed = published(&blob, &archive, compression, workers).unwrap();
+            let (ranges, right) = decode(&signed, &blob);
+            prop_assert_eq!(right, chunks_with_data(&signed), "{:?}: {:?} of {}", compression, ranges, blob.len());
             prop_assert!(ranges.len() >= least_segments, "{:?}: {:?}", compression, ranges);
-            prop_assert!(sealed.len() < blob.len() / 50, "{} bytes for {}", sealed.len(), blob.len());
+            prop_assert!(signed.len() < blob.len() / 50, "{} bytes for {}", signed.len(), blob.len());
         }
     }
 }
@@ -112,10 +112,10 @@ fn a_large_zstd_blob_has_no_segments() {
 fn a_wrong_byte_in_the_blob_costs_only_its_segment() {
     let archive = archive(1);
     let mut blob = gzip(&archive);
-    let sealed = published(&blob, &archive, Compression::Gzip, 2).unwrap();
-    let (spans, (ranges, _)) = (LayerIndex::spans_in(&sealed).unwrap(), decode(&sealed, &blob));
+    let signed = published(&blob, &archive, Compression::Gzip, 2).unwrap();
+    let (spans, (ranges, _)) = (LayerIndex::spans_in(&signed).unwrap(), decode(&signed, &blob));
     blob[(ranges[1].offset + ranges[1].length / 2) as usize] ^= 0x10;
-    let lost = &chunks_with_data(&sealed) - &decode(&sealed, &blob).1;
+    let lost = &chunks_with_data(&signed) - &decode(&signed, &blob).1;
     assert!(!lost.is_empty() && lost.iter().all(|number| spans.places[*number as usize].range == ranges[1]));
 }
 
@@ -123,13 +123,13 @@ fn a_wrong_byte_in_the_blob_costs_only_its_segment() {
 fn a_malformed_table_gives_no_wrong_chunk_and_no_panic() {
     let archive = tar(&[Item::file("a", words(1, 100_000)), Item::file("b", words(2, 100))]);
     let blob = gzip(&archive);
-    let sealed = published(&blob, &archive, Compression::Gzip, 1).unwrap();
+    let signed = published(&blob, &archive, Compression::Gzip, 1).unwrap();
     // The one segment's record, and the head of its frame.
-    for at in sealed.len() - 96 - 76..sealed.len() - 96 {
+    for at in signed.len() - 96 - 76..signed.len() - 96 {
         for flip in [1, 0x80, 0xff] {
-            let mut bad = sealed.clone();
+            let mut bad = signed.clone();
             bad[at] ^= flip;
-            assert!(decode(&bad, &blob).1.is_subset(&chunks_with_data(&sealed)));
+            assert!(decode(&bad, &blob).1.is_subset(&chunks_with_data(&signed)));
         }
     }
 }
@@ -145,8 +145,8 @@ fn header_fields_of_gzip_members_shift_no_segment() {
     let archive = archive(1);
     for (member_bytes, workers) in [(archive.len(), 1), (700_000, 4)] {
         let blob = Vec::from_iter(archive.chunks(member_bytes).flat_map(member));
-        let sealed = published(&blob, &archive, Compression::Gzip, workers).unwrap();
-        let (ranges, right) = decode(&sealed, &blob);
-        assert!(ranges.len() >= 4 && right == chunks_with_data(&sealed), "{member_bytes}: {ranges:?}");
+        let signed = published(&blob, &archive, Compression::Gzip, workers).unwrap();
+        let (ranges, right) = decode(&signed, &blob);
+        assert!(ranges.len() >= 4 && right == chunks_with_data(&signed), "{member_bytes}: {ranges:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::fixture::{Item, build, header, listing, plain, push_raw, record, seal, tar};
+use crate::fixture::{Item, build, header, listing, plain, push_raw, record, set_checksum, tar};
 use d7y_image::{EntryKind, Extent, TarError, TarReader};
 use proptest::prelude::*;
 
@@ -46,7 +46,7 @@ fn long(type_flag: u8, text: &[u8]) -> Vec<u8> {
 fn patched(item: &Item, change: impl Fn(&mut [u8; 512])) -> Vec<u8> {
     let mut block = header(item, item.data.len(), 1);
     change(&mut block);
-    seal(&mut block);
+    set_checksum(&mut block);
     let mut out = Vec::new();
     push_raw(&mut out, &block, &item.data);
     out
@@ -329,7 +329,7 @@ proptest! {
     #[test]
     fn mutated_archives_never_bring_the_reader_down(
         flips in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
-        reseal in any::<bool>(),
+        fixes_checksum in any::<bool>(),
         cut in proptest::option::of(any::<prop::sample::Index>()),
     ) {
         let item = |item: Item| item.xattr("user.a", "b").pax("LIBARCHIVE.xattr.user.c", "YQ");
@@ -348,9 +348,9 @@ proptest! {
             let at = at.index(archive.len());
             archive[at] ^= value;
         }
-        if reseal {
+        if fixes_checksum {
             let blocks = archive.as_chunks_mut::<512>().0;
-            blocks.iter_mut().filter(|block| &block[257..262] == b"ustar").for_each(seal);
+            blocks.iter_mut().filter(|block| &block[257..262] == b"ustar").for_each(set_checksum);
         }
         archive.truncate(cut.map_or(archive.len(), |cut| cut.index(archive.len())));
         if let Ok(built) = build(&archive) && built.index.device_bytes() < 1 << 24 {

@@ -19,7 +19,7 @@ pub struct FuseDevice {
 pub enum Privileges {
     /// Plain files for root alone: no set-user-id, devices, execution or other users. For layer devices, which only
     /// the kernel's EROFS reads, as root. An overlay that root has mounted on top has none of these limits.
-    Sealed,
+    Restricted,
     /// A root file system for containers: everything an image may hold, for all users, guarded by its permissions.
     Container,
     /// Plain files for all users: no set-user-id, no devices.
@@ -79,9 +79,9 @@ impl Privileges {
         let owner = format!("fd={},rootmode=40000,user_id=0,group_id=0,default_permissions", fd.as_raw_fd());
         let read_only = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME;
         match self {
-            Self::Sealed => {
-                let sealed = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-                ("fuse.d7y-devices", read_only | sealed, owner)
+            Self::Restricted => {
+                let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+                ("fuse.d7y-devices", read_only | restricted, owner)
             }
             Self::Files => {
                 ("fuse.d7y", read_only | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, owner + ",allow_other")

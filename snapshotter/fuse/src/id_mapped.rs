@@ -66,7 +66,7 @@ pub fn probe_id_mapped_fuse(fuse: &Path, scratch: &Path, others: &[&Path]) -> io
     let mapped = match mount_table::find(fuse) {
         Ok(_) => map(fuse),
         Err(_) => {
-            let device = FuseDevice::mount(scratch, Privileges::Sealed).map_err(io::Error::other)?;
+            let device = FuseDevice::mount(scratch, Privileges::Restricted).map_err(io::Error::other)?;
             let session = Session::start(device, Arc::new(NoFiles), Start::Fresh, NonZeroUsize::MIN);
             let mapped = map(scratch);
             unmount_lazy(scratch).map_err(io::Error::other)?;

@@ -287,10 +287,10 @@ fn load(
     link: LinkState,
     opened: &LayerOpened,
 ) -> Result<(Device, LayerIndex), DeviceError> {
-    let (mut sealed, path) = (Vec::new(), opened.index_path.as_str());
-    let read = open(layer, path)?.take(MAX_INDEX_BYTES as u64 + 1).read_to_end(&mut sealed);
+    let (mut signed, path) = (Vec::new(), opened.index_path.as_str());
+    let read = open(layer, path)?.take(MAX_INDEX_BYTES as u64 + 1).read_to_end(&mut signed);
     read.map_err(|source| DeviceError::File { layer, path: path.into(), source })?;
-    let index = open_unchanged(&sealed).map_err(|source| DeviceError::Index { layer, source })?;
+    let index = open_unchanged(&signed).map_err(|source| DeviceError::Index { layer, source })?;
     if index.layer != layer {
         return Err(DeviceError::OtherLayer { layer, found: index.layer });
     }
@@ -330,15 +330,15 @@ mod tests {
         let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
         let layer = Sha256Digest([3; 32]);
         let index = LayerIndex::new(layer, Sha256Digest([4; 32]), Vec::new(), vec![5; 4096]);
-        let sealed = IndexSigner::from_hex(&"1".repeat(64)).unwrap().seal(&index).unwrap();
+        let signed = IndexSigner::from_hex(&"1".repeat(64)).unwrap().sign_index(&index).unwrap();
         let opened =
             LayerOpened { index_path: path("index"), device_path: path("device"), bitmap_path: path("bits") };
         std::fs::write(&opened.device_path, "").unwrap();
         std::fs::write(&opened.bitmap_path, "").unwrap();
-        std::fs::write(&opened.index_path, &sealed).unwrap();
+        std::fs::write(&opened.index_path, &signed).unwrap();
         assert_eq!(load(layer, LinkState::Down, &opened).unwrap().1, index);
-        for at in 0..sealed.len() {
-            let mut bad = sealed.clone();
+        for at in 0..signed.len() {
+            let mut bad = signed.clone();
             bad[at] ^= 1;
             std::fs::write(&opened.index_path, bad).unwrap();
             let found = load(layer, LinkState::Down, &opened);

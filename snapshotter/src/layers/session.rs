@@ -68,7 +68,7 @@ impl Connection {
     /// Serves the connection, mounting it first when there is none.
     pub fn serve(self, place: &Place, filesystem: Arc<dyn Filesystem>) -> Result<Session> {
         let privileges = match self.driver {
-            Driver::Erofs => Privileges::Sealed,
+            Driver::Erofs => Privileges::Restricted,
             Driver::Fuse => Privileges::Container,
         };
         let (device, start) = match self.live {

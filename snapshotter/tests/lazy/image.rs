@@ -58,7 +58,7 @@ pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
 pub struct BuiltLayer {
     pub layer: LayerRef,
     pub index: LayerIndex,
-    pub sealed: Vec<u8>,
+    pub signed: Vec<u8>,
     /// The bytes of each chunk; none for zeros.
     pub chunks: Vec<Vec<u8>>,
 }
@@ -81,8 +81,8 @@ pub fn build_with(entries: &[Entry], options: &BuildOptions) -> BuiltLayer {
     };
     let mut chunks = Chunks(Vec::new());
     let index = build_layer(&layer, tar.as_slice(), &mut chunks, options).unwrap();
-    let sealed = IndexSigner::from_hex(&"07".repeat(32)).unwrap().seal(&index).unwrap();
-    BuiltLayer { layer, index, sealed, chunks: chunks.0 }
+    let signed = IndexSigner::from_hex(&"07".repeat(32)).unwrap().sign_index(&index).unwrap();
+    BuiltLayer { layer, index, signed, chunks: chunks.0 }
 }
 
 pub fn sha256(bytes: &[u8]) -> Sha256Digest {

@@ -105,7 +105,7 @@ impl FakePeer {
         let own = self.directory.join(format!("{}-{}", layers.len(), built.layer.digest.to_hex()));
         std::fs::create_dir_all(&own).unwrap();
         let [index, device, bitmap] = ["index", "device", "bitmap"].map(|name| own.join(name));
-        std::fs::write(&index, &built.sealed).unwrap();
+        std::fs::write(&index, &built.signed).unwrap();
         File::create(&device).unwrap().set_len(built.index.device_bytes()).unwrap();
         std::fs::write(&bitmap, vec![0; built.index.chunks.len().div_ceil(8)]).unwrap();
         layers.insert(built.layer.digest, Arc::new(Kept { built, index, device, bitmap }));

@@ -31,7 +31,7 @@ impl RottenDisk {
         std::fs::create_dir(&mount_point).unwrap();
         let content = File::open(file).unwrap();
         let bytes = content.metadata().unwrap().len();
-        let device = FuseDevice::mount(&mount_point, Privileges::Sealed).unwrap();
+        let device = FuseDevice::mount(&mount_point, Privileges::Restricted).unwrap();
         let filesystem = Arc::new(OneFile { content, bytes, bad });
         let threads = NonZeroUsize::new(2).unwrap();
         let session = Session::start(device, filesystem, Start::Fresh, threads).unwrap();

@@ -11,7 +11,7 @@ use d7y_image::{
 use d7y_types::{ByteRange, ChunkHash, Compression, Format, LayerRef};
 
 use crate::fixture::{gunzip, layer_ref, sha256};
-use crate::layer::sealed;
+use crate::layer::signed;
 use crate::seeds::Seeds;
 
 const BOOTSTRAP: &[u8] = include_bytes!("../../../proto/image/tests/foreign/batch.boot");
@@ -47,11 +47,11 @@ fn options() -> BuildOptions {
 }
 
 fn assert_opens(index: LayerIndex) {
-    let sealed = sealed(&index);
-    let decoded = LayerIndex::decode(&sealed).expect("what was made can be decoded");
+    let signed = signed(&index);
+    let decoded = LayerIndex::decode(&signed).expect("what was made can be decoded");
     layer_tree(&decoded).expect("and mounted");
     assert!(
-        decoded.chunks == index.chunks && LayerIndex::spans_in(&sealed).unwrap_or_default() == index.spans
+        decoded.chunks == index.chunks && LayerIndex::spans_in(&signed).unwrap_or_default() == index.spans
     );
 }
 

@@ -11,10 +11,10 @@ use d7y_image::{
 };
 use d7y_types::{ByteRange, Compression};
 
-use crate::fixture::{Item, layer_ref, seal, sha256, tar};
+use crate::fixture::{Item, layer_ref, set_checksum, sha256, tar};
 
 /// With zeros in the place of the trailer, at which `TrustedKeys` has looked before.
-pub fn sealed(index: &LayerIndex) -> Vec<u8> {
+pub fn signed(index: &LayerIndex) -> Vec<u8> {
     [index.encode().expect("an index that was built or decoded can be encoded"), vec![0; 96]].concat()
 }
 
@@ -66,7 +66,7 @@ pub fn build(blob: &[u8], compression: Compression) {
     let Ok(index) = build_layer(&spec, blob, &mut chunks, &options()) else { return };
     assert_eq!((index.layer, index.diff_id), (sha256(blob), spec.diff_id));
     assert_eq!(index.chunks, chunks.0);
-    assert_eq!(LayerIndex::decode(&sealed(&index)).expect("what was built can be decoded"), index);
+    assert_eq!(LayerIndex::decode(&signed(&index)).expect("what was built can be decoded"), index);
 
     let tree = layer_tree(&index).expect("what was built can be read");
     for id in (0..tree.node_count() as u32).map(NodeId) {
@@ -146,7 +146,7 @@ pub fn mended(archive: &[u8]) -> Vec<u8> {
     let mut archive = archive.to_vec();
     for block in archive.as_chunks_mut::<512>().0 {
         if block[257..262] == *b"ustar" {
-            seal(block);
+            set_checksum(block);
         }
     }
     archive

@@ -6,7 +6,7 @@ use d7y_proto::{manager as of_manager, scheduler as of_scheduler};
 use d7y_types::Compression;
 use prost::Message;
 
-use crate::fixture::{Item, compress, layer_ref, push_raw, seal, tar as archive};
+use crate::fixture::{Item, compress, layer_ref, push_raw, set_checksum, tar as archive};
 use crate::layer;
 
 pub type Seeds = Vec<Vec<u8>>;
@@ -22,7 +22,7 @@ pub fn bootstrap() -> Seeds {
 }
 
 pub fn index() -> Seeds {
-    built().iter().map(|(index, _)| layer::sealed(index)).collect()
+    built().iter().map(|(index, _)| layer::signed(index)).collect()
 }
 
 pub fn rebuild() -> Seeds {
@@ -394,7 +394,7 @@ fn old_dialects() -> Vec<u8> {
     sparse[257..265].copy_from_slice(b"ustar  \0");
     sparse[386..434].copy_from_slice(b"00000000003\x0000000000002\x0000000000012\x0000000000003\0");
     sparse[483..495].copy_from_slice(b"00000000024\0");
-    seal(&mut sparse);
+    set_checksum(&mut sparse);
     push_raw(&mut out, &sparse, b"abcde");
     out.extend([0; 1024]);
     out

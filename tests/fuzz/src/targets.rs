@@ -108,10 +108,10 @@ fn build_readable(archive: &[u8]) {
 
 fn bootstrap(data: &[u8]) {
     emit_again(data);
-    let mut unsealed = data.to_vec();
-    if let Some(flags) = unsealed.get_mut(CHECKSUM_FLAG_AT) {
+    let mut without_checksum = data.to_vec();
+    if let Some(flags) = without_checksum.get_mut(CHECKSUM_FLAG_AT) {
         *flags &= !1;
-        emit_again(&unsealed);
+        emit_again(&without_checksum);
     }
 }
 
@@ -128,7 +128,7 @@ fn emit_again(image: &[u8]) {
 fn index(data: &[u8]) {
     let Ok(index) = LayerIndex::decode(data) else { return };
     assert_eq!(
-        LayerIndex::decode(&layer::sealed(&index)).expect("what was decoded can be decoded again"),
+        LayerIndex::decode(&layer::signed(&index)).expect("what was decoded can be decoded again"),
         index
     );
     let _ = d7y_image::layer_tree(&index);

@@ -245,7 +245,7 @@ impl Peer {
         self.store.join("layers").join(reference.task().to_hex()).join(name)
     }
 
-    pub fn sealed_index(&self, layer: &LayerRef) -> Vec<u8> {
+    pub fn signed_index(&self, layer: &LayerRef) -> Vec<u8> {
         fs::read(self.file_of(layer, "index")).unwrap()
     }
 
@@ -260,8 +260,8 @@ impl Peer {
         }
         let (store, mut chunks) = (&self.running.store, Collected(Vec::new()));
         let index = build_layer(reference, &*layer.blob, &mut chunks, &BuildOptions::default()).unwrap();
-        let sealed = IndexSigner::from_hex(SEED_KEY).unwrap().seal(&index).unwrap();
-        let stored = store.commit(&store.stage(reference).unwrap(), &index, &sealed).unwrap();
+        let signed = IndexSigner::from_hex(SEED_KEY).unwrap().sign_index(&index).unwrap();
+        let stored = store.commit(&store.stage(reference).unwrap(), &index, &signed).unwrap();
         for (number, frame, data) in chunks.0.iter().filter(|(_, frame, _)| !frame.is_empty()) {
             store.keep_compressed(&stored, *number, frame, data).unwrap();
         }

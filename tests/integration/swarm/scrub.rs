@@ -34,7 +34,7 @@ async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() 
     registry.always(Turn::status(500));
     let file = |name| node.file_of(&reference, name);
     let [device, pack, index] = [file("device"), file("pack"), file("index")];
-    let (frames, sealed) = (fs::read(&pack).unwrap(), fs::read(&index).unwrap());
+    let (frames, signed) = (fs::read(&pack).unwrap(), fs::read(&index).unwrap());
     node.assert_metric(RECEIVED, 40.0).await;
 
     node.damage_device(&reference);
@@ -52,7 +52,7 @@ async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() 
     wait_for_bytes(&pack, &frames).await;
 
     node.damage(&reference, "index");
-    wait_for_bytes(&index, &sealed).await;
+    wait_for_bytes(&index, &signed).await;
     node.wait_for_metric(DAMAGED, 5.0).await;
     node.wait_for_metric("d7y_peer_scrubbed_bytes_total", layer.device.len() as f64).await;
     node.wait_for_metric("d7y_peer_scrub_finished_timestamp_seconds", 1.0).await;

@@ -163,7 +163,7 @@ async fn a_read_does_not_wait_for_a_parent_that_falls_silent() {
 async fn who_denies_what_it_said_that_it_has_is_left_for_who_has_it() {
     let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(20, 50_000).await;
     let seed = cluster.seed_of(&reference).await;
-    let liar = Liar::start(Lie::Denied(seed.sealed_index(&reference)), member("liar")).await;
+    let liar = Liar::start(Lie::Denied(seed.signed_index(&reference)), member("liar")).await;
     let first = |config: &mut Config| config.seeds.insert(0, liar.address.to_string());
     let node = cluster.start_with("node", &[&seed], first).await;
     node.assert_reads(&reference, &layer).await;

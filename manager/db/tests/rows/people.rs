@@ -10,7 +10,7 @@ async fn a_provider_holds_its_roles_and_takes_its_users_and_their_tokens_with_it
     let mappings = r#"[{"role":"ops"}]"#.into();
     let mut corp =
         provider::Model { name: "corp".into(), issuer: "https://a".into(), mappings, ..Default::default() };
-    corp.seal(&vault, "hunter2").unwrap();
+    corp.encrypt(&vault, "hunter2").unwrap();
     assert!(matches!(db.add_provider(corp.clone()).await, Err(DbError::NoRole)));
     let ops = db.add_role(ops).await.unwrap();
     assert_eq!(

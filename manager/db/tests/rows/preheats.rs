@@ -125,17 +125,17 @@ async fn signed_urls_are_stored_encrypted_until_their_job_ends() {
     };
     let (signed, unsigned) = (vec![Content::File(file.clone())], vec![Content::File(file.unsigned())]);
     let new = NewJob { resolved: Some(("sha256:x".into(), signed.clone())), ..new_job() };
-    let sealed = db.add_job(vault, new, T).await.unwrap().id;
+    let encrypted = db.add_job(vault, new, T).await.unwrap().id;
     for entry in std::fs::read_dir(fixture.directory.path()).unwrap() {
         let stored = std::fs::read(entry.unwrap().path()).unwrap();
         assert!(!stored.windows(6).any(|part| part == b"s3cret"));
     }
-    assert_eq!(db.layers(sealed).await.unwrap(), unsigned);
-    assert!(db.signed_layers(&Vault::new(&"cd".repeat(32)).unwrap(), sealed).await.is_err());
+    assert_eq!(db.layers(encrypted).await.unwrap(), unsigned);
+    assert!(db.signed_layers(&Vault::new(&"cd".repeat(32)).unwrap(), encrypted).await.is_err());
     // As 7c55f28 stored it.
     let plain = fixture.job(None).await;
     db.keep_layers(plain, "sha256:x", &signed, T).await.unwrap();
-    for job in [sealed, plain] {
+    for job in [encrypted, plain] {
         assert_eq!(db.signed_layers(vault, job).await.unwrap(), signed);
         db.end_job(job, JobState::Success, "", (T, T)).await.unwrap();
         assert_eq!(db.signed_layers(vault, job).await.unwrap(), unsigned);

@@ -35,7 +35,7 @@ impl Run {
             let (mut order, key) =
                 (self.order(view, cluster.id, variant, peers.clone()), (scheduler.to_owned(), variant));
             let grant = self.grant(variant, vec![cluster.name.clone()]);
-            order.request.documents_handle = grant.map(|it| it.seal(manager)).unwrap_or_default();
+            order.request.documents_handle = grant.map(|it| it.encrypt(manager)).unwrap_or_default();
             let seen = self.seen.get(&key).cloned().unwrap_or_default();
             match schedulers.place(scheduler, order, &self.placed, seen).await {
                 Ok(report) => {

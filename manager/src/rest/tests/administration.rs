@@ -24,7 +24,7 @@ impl Api {
             ..Default::default()
         };
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
-        corp.seal(&self.manager.vault, "s").unwrap();
+        corp.encrypt(&self.manager.vault, "s").unwrap();
         self.manager.db.add_provider(corp).await.unwrap();
     }
 

@@ -129,7 +129,7 @@ async fn strangers_do_not_close_the_way_to_a_provider() {
 async fn add_provider(api: &Api) {
     let (name, mappings) = ("corp".into(), r#"[{"group":"*","role":"root"}]"#.into());
     let mut corp = provider::Model { name, mappings, ..Default::default() };
-    corp.seal(&api.manager.vault, "s").unwrap();
+    corp.encrypt(&api.manager.vault, "s").unwrap();
     api.manager.db.add_provider(corp).await.unwrap();
 }
 

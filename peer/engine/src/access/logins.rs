@@ -99,8 +99,8 @@ impl Logins {
     pub fn open(directory: &Path, key: &[u8; 32], origin: Arc<Origin>) -> Self {
         let key = UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes");
         let (file, key) = (directory.join("logins"), LessSafeKey::new(key));
-        let sealed = durable::read(&file).ok().flatten().unwrap_or_default();
-        let known: Vec<Known> = open(&key, sealed).unwrap_or_default();
+        let encrypted = durable::read(&file).ok().flatten().unwrap_or_default();
+        let known: Vec<Known> = open(&key, encrypted).unwrap_or_default();
         known.iter().for_each(|login| login.log_in(&origin));
         Self { origin, file, key, known: Mutex::new(known) }
     }
@@ -133,7 +133,7 @@ impl Logins {
         known.push(login);
         let too_many = known.len().saturating_sub(MAX_LOGINS);
         known.drain(..too_many);
-        if let Err(error) = durable::replace(&self.file, &seal(&self.key, known), Readers::None) {
+        if let Err(error) = durable::replace(&self.file, &encrypt(&self.key, known), Readers::None) {
             tracing::warn!(
                 error = chain(&error),
                 "failed to save the registry credentials of image pulls; a restart will lose them"
@@ -147,17 +147,17 @@ pub fn login_of(pull: PutLogin) -> Option<Login> {
     Known::of(pull).map(|known| known.login())
 }
 
-fn seal(key: &LessSafeKey, known: &[Known]) -> Vec<u8> {
+fn encrypt(key: &LessSafeKey, known: &[Known]) -> Vec<u8> {
     let nonce: [u8; NONCE_LEN] = rand::rng().random();
     let mut text = serde_json::to_vec(known).expect("a list of texts is plain data");
-    let sealed =
+    let encrypted =
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(PURPOSE), &mut text);
-    sealed.expect("some kilobytes are not too long");
+    encrypted.expect("some kilobytes are not too long");
     [&nonce[..], &text].concat()
 }
 
-fn open(key: &LessSafeKey, mut sealed: Vec<u8>) -> Option<Vec<Known>> {
-    let (nonce, text) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
+fn open(key: &LessSafeKey, mut encrypted: Vec<u8>) -> Option<Vec<Known>> {
+    let (nonce, text) = encrypted.split_first_chunk_mut::<NONCE_LEN>()?;
     let text = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(PURPOSE), text).ok()?;
     serde_json::from_slice(text).ok()
 }

@@ -114,7 +114,8 @@ impl Access {
     /// Makes `file` a task that only requests with the same headers on this node find. The fingerprint is keyed with a secret of this
     /// peer, so that a password cannot be guessed from it.
     pub fn keep_private(&self, file: &mut FileRef, access: &FileAccess) {
-        let key = blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.parts.trust.sealing_key);
+        let key =
+            blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.parts.trust.encryption_key);
         let fingerprint = blake3::keyed_hash(&key, &access.digest().0);
         file.tag = format!("{}{FINGERPRINT}{}", file.tag, fingerprint.to_hex());
         file.is_private = true;

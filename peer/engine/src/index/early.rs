@@ -81,7 +81,7 @@ impl EarlyParent {
             }
         };
         let Opened::Staged { record, frame, .. } = next().await? else { return None };
-        let Opened::Seal { seal, .. } = next().await? else { return None };
+        let Opened::Signature { signature, .. } = next().await? else { return None };
         let OriginReads { trust, rates, metrics, .. } = &self.reads;
         rates.download.pay(frame.len()).await;
         metrics.received(if self.parent.seed { Source::seed } else { Source::node }, frame.len() as u64);
@@ -89,10 +89,10 @@ impl EarlyParent {
         let is_right = chunk.bytes() == layout.range(number).length.next_multiple_of(BLOCK_BYTES)
             && [0, chunk.bytes()].contains(&(frame.len() as u64))
             && frame.len() == chunk.frame_bytes as usize
-            && trust.proves(self.content.task(), &layout.statement(number, &chunk), &seal);
+            && trust.proves(self.content.task(), &layout.statement(number, &chunk), &signature);
         let verify = move || {
             let is_right = is_right && (frame.is_empty() || *blake3::hash(&frame).as_bytes() == chunk.hash.0);
-            is_right.then_some((number, Signed { chunk, seal }, frame))
+            is_right.then_some((number, Signed { chunk, signature }, frame))
         };
         tokio::task::spawn_blocking(verify).await.ok()?
     }

@@ -135,8 +135,8 @@ impl Upstream {
         let following =
             Following { task: content.task(), reporter, told: None, silence: Silence::new(parent.seed) };
         let supplying = self.reads.supply(stream.supply(), content);
-        let sealed = tokio::select! {
-            sealed = self.follow(following, &mut stream, &mut staged) => sealed,
+        let signed = tokio::select! {
+            signed = self.follow(following, &mut stream, &mut staged) => signed,
             never = supplying => match never {},
         };
         // The next parent continues the same staging files, so no write may still be running.
@@ -144,10 +144,10 @@ impl Upstream {
         if content.bytes().is_some_and(|bytes| bytes <= REUSE_CONNECTION_BYTES) {
             self.pool.keep(stream).await;
         }
-        let sealed = sealed?;
-        let ready = self.take(parent, content, staging, sealed.clone()).await?;
+        let signed = signed?;
+        let ready = self.take(parent, content, staging, signed.clone()).await?;
         if is_free && (content.is_blob() || content.is_anonymous_at_hub()) {
-            self.note_free(&ready, sealed).await;
+            self.note_free(&ready, signed).await;
         }
         Ok(ready)
     }
@@ -171,9 +171,9 @@ impl Upstream {
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
-    async fn note_free(&self, ready: &Arc<Layer>, sealed: Bytes) {
+    async fn note_free(&self, ready: &Arc<Layer>, signed: Bytes) {
         let layer = ready.clone();
-        let is_same = tokio::task::spawn_blocking(move || layer.has_index(&sealed));
+        let is_same = tokio::task::spawn_blocking(move || layer.has_index(&signed));
         if is_same.await.unwrap_or(false) {
             self.access.mark_public(ready).await;
         }
@@ -233,8 +233,8 @@ impl Upstream {
                     return Err(gives_up(problem).into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
-                Opened::Seal { pieces, seal } => staged.prove(&self.reads.trust, pieces, seal),
-                Opened::Index(sealed) => return Ok(sealed),
+                Opened::Signature { pieces, signature } => staged.prove(&self.reads.trust, pieces, signature),
+                Opened::Index(signed) => return Ok(signed),
                 Opened::Elsewhere(address) => {
                     reporter.update(|progress| progress.placed_behind = Some(address.as_str().into()));
                     return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
@@ -262,7 +262,7 @@ impl Upstream {
                 Step::Written(sign) => self.report(following, sign).await,
             }
         };
-        if !matches!(answer, Ok(Opened::Staged { .. } | Opened::Seal { .. })) {
+        if !matches!(answer, Ok(Opened::Staged { .. } | Opened::Signature { .. })) {
             let sign = staged.flush().await?;
             self.report(following, sign).await;
         }
@@ -305,10 +305,10 @@ impl Upstream {
         parent: &Parent,
         content: &Content,
         staging: Arc<Staging>,
-        sealed: Bytes,
+        signed: Bytes,
     ) -> Result<Arc<Layer>, Refusal> {
-        let room = self.downloader.decoding().room_for(&sealed).await;
-        let (reads, asked, received) = (self.reads.clone(), content.clone(), sealed.clone());
+        let room = self.downloader.decoding().room_for(&signed).await;
+        let (reads, asked, received) = (self.reads.clone(), content.clone(), signed.clone());
         let commit = move || {
             let index = reads.trust.open(&asked, &received, &room).map_err(|error| match error {
                 TrustError::UnknownKey => {
@@ -332,7 +332,7 @@ impl Upstream {
             // Files are believed whoever has signed them.
             Ok(_) if parent.seed && !content.is_verbatim() => self.reads.trust.believes_seed(&parent.address),
             Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
-                self.reads.trust.doubts_seed(&parent.address, &sealed);
+                self.reads.trust.doubts_seed(&parent.address, &signed);
             }
             _ => {}
         }

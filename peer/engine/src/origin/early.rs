@@ -51,8 +51,8 @@ impl OriginReads {
                 let _room = room.acquire_many(numbers.len() as u32).await.ok()?;
                 let pieces = reader.read(layout, numbers.clone()).await.ok()?;
                 let sign = |(number, (chunk, data))| {
-                    let seal = trust.seal_pieces(task, &layout.statement(number, &chunk));
-                    (number, Signed { chunk, seal }, data)
+                    let signature = trust.sign_pieces(task, &layout.statement(number, &chunk));
+                    (number, Signed { chunk, signature }, data)
                 };
                 Some(Vec::from_iter(numbers.zip(pieces).map(sign)))
             }

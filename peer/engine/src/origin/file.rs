@@ -246,9 +246,9 @@ impl OriginReads {
         let mut writes = FilePieces::new(&self.store, &pieces.staging, &self.workers, move |count| {
             reports.staged(count);
             // Programs on other nodes get only what is signed.
-            reports.sealed(
+            reports.signed(
                 count,
-                trust.seal_pieces(staging.reference().task(), &staging.hash_of_records(count)),
+                trust.sign_pieces(staging.reference().task(), &staging.hash_of_records(count)),
             );
         });
         let read = Self::cut_pieces(pieces, file, body, reporter, &mut writes);

@@ -318,7 +318,7 @@ impl BuildMemory for LayerMemory {
 /// From where the layer is read for this chunk, if that is not its beginning.
 async fn checkpoint_before(layer: &Arc<Layer>, chunk: u32) -> Result<Option<Checkpoint>, OpenFailure> {
     let layer = layer.clone();
-    on_disk(move || layer.sealed_index().map(|it| LayerIndex::checkpoints_in(&it).before(chunk).cloned()))
+    on_disk(move || layer.signed_index().map(|it| LayerIndex::checkpoints_in(&it).before(chunk).cloned()))
         .await
 }
 

@@ -140,8 +140,8 @@ impl OriginReads {
 
     /// Signs an index that this peer has built, and stores it with the staged pieces. Blocks.
     fn sign_and_commit(&self, staging: &Staging, index: &LayerIndex) -> Result<Arc<Layer>, OpenFailure> {
-        let sealed = self.trust.seal(index).map_err(internal)?;
-        self.store.commit(staging, index, &sealed).map_err(internal)
+        let signed = self.trust.sign_index(index).map_err(internal)?;
+        self.store.commit(staging, index, &signed).map_err(internal)
     }
 
     /// Tells the nodes that a blob waits behind others of its repository, here or at the registry. Otherwise their
@@ -238,7 +238,7 @@ impl OriginReads {
 }
 
 fn samples(layer: &Layer, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
-    Ok(LayerIndex::samples_in(&layer.sealed_index()?).choose(choice))
+    Ok(LayerIndex::samples_in(&layer.signed_index()?).choose(choice))
 }
 
 /// A piece of a file, and the last one.

@@ -31,7 +31,7 @@ impl OriginReads {
             found = look().await;
         }
         let taken = match found {
-            Ok(Some(sealed)) => self.take_published(layer, sealed).await.map(Some),
+            Ok(Some(signed)) => self.take_published(layer, signed).await.map(Some),
             Ok(None) | Err(OpenFailure { code: FailureCode::Unauthorized, .. }) => Ok(None),
             Err(failure) => Err(failure),
         };
@@ -41,12 +41,12 @@ impl OriginReads {
         }))
     }
 
-    async fn take_published(&self, layer: &LayerRef, sealed: Vec<u8>) -> Result<Arc<Layer>, OpenFailure> {
-        self.metrics.received(Source::origin, sealed.len() as u64);
+    async fn take_published(&self, layer: &LayerRef, signed: Vec<u8>) -> Result<Arc<Layer>, OpenFailure> {
+        self.metrics.received(Source::origin, signed.len() as u64);
         let (trust, store) = (self.trust.clone(), self.store.clone());
-        let (index, sealed) = on_disk(move || trust.adopt(&sealed)).await?;
+        let (index, signed) = on_disk(move || trust.adopt(&signed)).await?;
         if (index.layer, index.diff_id) != (layer.task(), layer.content_digest())
-            || !LayerIndex::has_spans(&sealed)
+            || !LayerIndex::has_spans(&signed)
         {
             return Err(OpenFailure::new(
                 FailureCode::Misnamed,
@@ -56,7 +56,7 @@ impl OriginReads {
         // Whoever has come by the index of a private layer has not got the layer by that.
         self.shows(layer, &index.samples.choose(rand::random())).await?;
         let staging = stage(&store, &layer.into()).await?;
-        let ready = on_disk(move || store.commit(&staging, &index, &sealed)).await?;
+        let ready = on_disk(move || store.commit(&staging, &index, &signed)).await?;
         self.metrics.opened(opened::PUBLISHED);
         Ok(ready)
     }

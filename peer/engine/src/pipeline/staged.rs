@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use d7y_image::{Chunk, Codec, Limits, MAX_CHUNK_BYTES, Seal};
+use d7y_image::{Chunk, Codec, Limits, MAX_CHUNK_BYTES, Signature};
 use d7y_peer_core::{Refusal, Sign};
 use d7y_store::{Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode};
@@ -97,16 +97,16 @@ impl Staged {
     }
 
     /// Checks the origin reader's signature of the first `pieces`, once they are written. They are then kept if that peer fails.
-    pub fn prove(&mut self, trust: &Arc<Trust>, pieces: u32, seal: Seal) {
+    pub fn prove(&mut self, trust: &Arc<Trust>, pieces: u32, signature: Signature) {
         let (trust, writer) = (trust.clone(), self.writer.clone());
         self.steps.submit(0, move || {
             move || {
                 let Writer { staging, reporter, .. } = &*writer;
                 if pieces <= staging.len()
-                    && trust.proves(staging.reference().task(), &staging.hash_of_records(pieces), &seal)
+                    && trust.proves(staging.reference().task(), &staging.hash_of_records(pieces), &signature)
                     && staging.prove(pieces).is_ok()
                 {
-                    reporter.sealed(pieces, seal);
+                    reporter.signed(pieces, signature);
                 }
                 Ok(None)
             }

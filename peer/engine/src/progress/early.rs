@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_image::{Chunk, Seal};
+use d7y_image::{Chunk, Signature};
 use d7y_origin::{Fetched, Run};
 use d7y_peer_core::policy::{
     EARLY_FAILURES, EARLY_GROUP_PIECES, EARLY_GROUPS, is_far_ahead, is_worth_finishing,
@@ -31,7 +31,7 @@ pub type EarlySource = Box<dyn Fn(Range<u32>) -> BoxStream<'static, (u32, Signed
 #[derive(Clone, Copy)]
 pub struct Signed {
     pub chunk: Chunk,
-    pub seal: Seal,
+    pub signature: Signature,
 }
 
 /// The division of a file into pieces.

@@ -10,7 +10,7 @@ pub(crate) mod reporter;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use d7y_image::Seal;
+use d7y_image::Signature;
 use d7y_peer_core::Relay;
 pub use d7y_peer_core::policy::WORKING_EVERY;
 use d7y_store::{Layer, Staging};
@@ -55,7 +55,7 @@ pub struct Progress {
     /// The connections that this peer needs to receive the pieces from a parent or from storage, or 0. Its followers begin with as many.
     pub width: u32,
     /// Of a file: by whose word its first so many pieces are proven. All of them, for who follows far behind.
-    pub seals: Arc<Mutex<BTreeMap<u32, Seal>>>,
+    pub signatures: Arc<Mutex<BTreeMap<u32, Signature>>>,
     /// Nothing more is staged: the store has no room.
     pub is_full: bool,
     /// True when bytes of the layer have come: from the origin, or from a peer that gets them from there.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d7y_image::Seal;
+use d7y_image::Signature;
 use d7y_peer_core::policy::{LOOK_FOR_FOLLOWERS, STOP_CHECK_EVERY, STOP_SPREADS};
 use d7y_store::Staging;
 use tokio::sync::watch;
@@ -157,7 +157,7 @@ impl Reporter {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
-            (progress.seals, progress.early, progress.is_full, progress.provenance) = Default::default();
+            (progress.signatures, progress.early, progress.is_full, progress.provenance) = Default::default();
         });
     }
 
@@ -180,8 +180,8 @@ impl Reporter {
         });
     }
 
-    pub fn sealed(&self, pieces: u32, seal: Seal) {
-        self.update(|progress| _ = progress.seals.lock().insert(pieces, seal));
+    pub fn signed(&self, pieces: u32, signature: Signature) {
+        self.update(|progress| _ = progress.signatures.lock().insert(pieces, signature));
     }
 
     pub fn working(&self) {

@@ -30,14 +30,14 @@ impl EarlyRequest<'_> {
     /// Sends each requested piece with a signature of its own, and returns the last message.
     pub async fn answer(mut self, open: &Open, mut progress: watch::Receiver<Progress>) -> Opening {
         for number in open.from..open.from.saturating_add(open.early.min(EARLY_GROUP_PIECES)) {
-            let (Signed { chunk, seal }, location) = match self.find(number, &mut progress).await {
+            let (Signed { chunk, signature }, location) = match self.find(number, &mut progress).await {
                 Ok(found) => found,
                 Err(refusal) => return refusal,
             };
             let piece = Opening::Staged { number, record: chunk.encode(), frame: region(location) };
             // An asker that has gone is noticed at the next wait.
             let _ = self.send.send(piece).await;
-            let _ = self.send.send(Opening::Seal { pieces: number, seal }).await;
+            let _ = self.send.send(Opening::Signature { pieces: number, signature }).await;
         }
         let _ = tokio::time::timeout(TAKE_TIMEOUT, self.send.closed()).await;
         declined("all requested pieces were sent")
@@ -89,7 +89,7 @@ impl EarlyRequest<'_> {
             || (!self.parts.config.seed && trust.has_own_key()))
             && chunk.device_range().offset == offset
             && !matches!(location.place, Place::Nowhere);
-        let sign = || trust.seal_pieces(staging.reference().task(), &layout.statement(number, &chunk));
-        Some(may_sign.then(|| (Signed { chunk, seal: sign() }, location)))
+        let sign = || trust.sign_pieces(staging.reference().task(), &layout.statement(number, &chunk));
+        Some(may_sign.then(|| (Signed { chunk, signature: sign() }, location)))
     }
 }

@@ -27,7 +27,7 @@ pub struct Follower<'a> {
     /// Staged chunks that it has, or was sent.
     sent: u32,
     /// Those of them that it knows to be proven.
-    sealed: u32,
+    signed: u32,
     /// The source of those. Another source's chunks need not be the same: after a change it gets no more of them.
     staging: Option<Arc<Staging>>,
     /// Keeps the pieces of a file that it still lacks from being discarded.
@@ -69,7 +69,7 @@ impl<'a> Follower<'a> {
             pass,
             send,
             sent: open.from,
-            sealed: 0,
+            signed: 0,
             staging: None,
             cursor: None,
             queued: watch::Sender::new(()),
@@ -206,11 +206,11 @@ impl<'a> Follower<'a> {
     }
 
     fn next_staged(&mut self, now: &Progress) -> Option<Opening> {
-        if let Some((&pieces, &seal)) = now.seals.lock().range(..=self.sent).next_back()
-            && pieces > self.sealed
+        if let Some((&pieces, &signature)) = now.signatures.lock().range(..=self.sent).next_back()
+            && pieces > self.signed
         {
-            self.sealed = pieces;
-            return Some(Opening::Seal { pieces, seal });
+            self.signed = pieces;
+            return Some(Opening::Signature { pieces, signature });
         }
         let staging =
             now.staging.as_ref().filter(|_| self.sent < now.staged_chunks && !self.is_index_only)?;
@@ -278,8 +278,8 @@ async fn index_of(layer: Arc<Layer>) -> Opening {
             &self.0
         }
     }
-    let sealed = on_disk(move || layer.shared_index()).await;
-    sealed.map_or_else(failed, |sealed| Opening::Index(Bytes::from_owner(Shared(sealed))))
+    let signed = on_disk(move || layer.shared_index()).await;
+    signed.map_or_else(failed, |signed| Opening::Index(Bytes::from_owner(Shared(signed))))
 }
 
 pub fn region(location: FrameLocation) -> Region {

@@ -183,9 +183,9 @@ impl Uploads {
     }
 
     /// Signs an index on the blocking pool, because that takes as long as the index is.
-    async fn vouched(&self, sealed: Bytes) -> Opening {
+    async fn vouched(&self, index_bytes: Bytes) -> Opening {
         let trust = self.parts.trust.clone();
-        let signed = tokio::task::spawn_blocking(move || trust.vouch(sealed)).await;
+        let signed = tokio::task::spawn_blocking(move || trust.vouch(index_bytes)).await;
         signed.map_err(internal).map_or_else(failed, Opening::Index)
     }
 }
@@ -212,7 +212,7 @@ impl Provider for Uploads {
                 suppliers.offer(&open.content, node, open.grant.is_some());
             }
             let last = match this.serve(open, asker, &send).await {
-                Opening::Index(sealed) => this.vouched(sealed).await,
+                Opening::Index(index_bytes) => this.vouched(index_bytes).await,
                 last => last,
             };
             // An asker that went away needs no answer.

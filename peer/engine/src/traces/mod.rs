@@ -258,8 +258,8 @@ impl Traces {
     }
 
     async fn find_files(&self, layer: Option<Arc<Layer>>, files: Arc<Vec<FilePart>>) -> Option<Placed> {
-        let (task, sealed) = (layer.as_ref()?.digest(), sealed_index(layer?).await?);
-        let found = self.with_index(sealed, move |index| paths::chunks_of(index, &files)).await?;
+        let (task, signed) = (layer.as_ref()?.digest(), signed_index(layer?).await?);
+        let found = self.with_index(signed, move |index| paths::chunks_of(index, &files)).await?;
         Some(found.into_iter().map(|(place, number)| (place, (task, number))).collect())
     }
 
@@ -269,22 +269,22 @@ impl Traces {
 
     /// The parts of files that these chunks of a replaced layer hold. Its index is on this node, or comes from a seed for a ticket.
     async fn files_of(&self, layer: &LayerRef, places: HashMap<u32, usize>) -> Option<Vec<FilePart>> {
-        let sealed = match self.store.layer(layer.task()) {
+        let signed = match self.store.layer(layer.task()) {
             _ if places.is_empty() => return None,
-            Some(known) => sealed_index(known).await?,
+            Some(known) => signed_index(known).await?,
             None if places.len() < MIN_CHUNKS_FOR_DOWNLOAD => return None,
             None => timeout(INDEX_TIMEOUT, self.downloader.index_at_seed(&layer.into())).await.ok()??.into(),
         };
-        self.with_index(sealed, move |index| paths::parts_in(index, &places)).await
+        self.with_index(signed, move |index| paths::parts_in(index, &places)).await
     }
 
     async fn with_index<T: Send + 'static>(
         &self,
-        sealed: Vec<u8>,
+        signed: Vec<u8>,
         work: impl FnOnce(&LayerIndex) -> Option<T> + Send + 'static,
     ) -> Option<T> {
-        let _room = self.downloader.decoding().room_for(&sealed).await;
-        tokio::task::spawn_blocking(move || work(&LayerIndex::decode(&sealed).ok()?)).await.ok()?
+        let _room = self.downloader.decoding().room_for(&signed).await;
+        tokio::task::spawn_blocking(move || work(&LayerIndex::decode(&signed).ok()?)).await.ok()?
     }
 
     /// From this node's disk, else from the cluster.
@@ -328,6 +328,6 @@ fn is_poor(trace: &ReadOrder, other_chunks: usize) -> bool {
     trace.len() * 2 < other_chunks
 }
 
-async fn sealed_index(layer: Arc<Layer>) -> Option<Vec<u8>> {
-    tokio::task::spawn_blocking(move || layer.sealed_index().ok()).await.ok()?
+async fn signed_index(layer: Arc<Layer>) -> Option<Vec<u8>> {
+    tokio::task::spawn_blocking(move || layer.signed_index().ok()).await.ok()?
 }

@@ -17,7 +17,7 @@ use crate::segments::Segments;
 /// The part of a small file that other tasks have in their directories.
 #[derive(Debug)]
 pub(crate) struct Small {
-    pub sealed: Vec<u8>,
+    pub signed: Vec<u8>,
     pub segments: Arc<Segments>,
 }
 
@@ -30,11 +30,11 @@ impl Layer {
     ) -> Result<Self, StoreError> {
         let directory = small.segments.directory.clone();
         let device = Form::in_memory(index).map_err(StoreError::io(&directory))?;
-        let sealed_bytes = small.sealed.len() as u64;
-        let bare = Self::new(reference, directory, index.clone(), &small.sealed, device);
+        let signed_bytes = small.signed.len() as u64;
+        let bare = Self::new(reference, directory, index.clone(), &small.signed, device);
         let layer = Self { small: Some(small), ..bare };
         super::set_zero_chunks(&layer, &index.chunks)?;
-        layer.kept.add(sealed_bytes);
+        layer.kept.add(signed_bytes);
         Ok(layer)
     }
 
@@ -48,9 +48,9 @@ impl Layer {
         if !self.readable().is_full() {
             self.writer().keep_data(0, data)?;
         }
-        let sealed =
+        let signed =
             fcntl_add_seals(self.device_file(), SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW);
-        sealed.map_err(|errno| StoreError::io(&self.directory)(errno.into()))
+        signed.map_err(|errno| StoreError::io(&self.directory)(errno.into()))
     }
 
     /// The device for another process: with a position of its own, and no byte of another task.

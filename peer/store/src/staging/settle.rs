@@ -15,7 +15,7 @@ impl Staging {
     /// Writes the index and the bits of the staged chunks that it confirms. What lies behind the first that it does not
     /// is cut off: offsets are running sums, and a byte left there could lie where the index says zeros.
     /// Returns the number of confirmed chunks.
-    pub(crate) fn settle(&self, index: &LayerIndex, sealed: &[u8]) -> Result<u32, StoreError> {
+    pub(crate) fn settle(&self, index: &LayerIndex, signed: &[u8]) -> Result<u32, StoreError> {
         let path = || StoreError::io(&self.directory);
         let same = {
             let pieces = self.pieces.lock();
@@ -30,7 +30,7 @@ impl Staging {
         };
         self.device.set_len(index.device_bytes()).map_err(path())?;
         let bits = |form: &str| Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32);
-        if matches!(self.keep, Keep::Layer { .. }) && !needs_no_pack(index, sealed) {
+        if matches!(self.keep, Keep::Layer { .. }) && !needs_no_pack(index, signed) {
             // Such a layer's frames are all fetched after its index.
             create(PACK).and_then(|_| bits(PACK)?.set_all(std::iter::empty())).map_err(path())?;
         }
@@ -43,7 +43,7 @@ impl Staging {
         remove_if_exists(self.directory.join(REFERENCE)).map_err(path())?;
         fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
         fs::write(self.directory.join("boot"), BOOT.as_bytes()).map_err(path())?;
-        fs::write(self.directory.join("index"), sealed).map_err(path())?;
+        fs::write(self.directory.join("index"), signed).map_err(path())?;
         Ok(same as u32)
     }
 }

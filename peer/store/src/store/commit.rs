@@ -95,18 +95,18 @@ impl Store {
         &self,
         staging: &Staging,
         index: &LayerIndex,
-        sealed: &[u8],
+        signed: &[u8],
     ) -> Result<Arc<Layer>, StoreError> {
         let layer = match self.load(index.layer)? {
             Some(first) => first,
-            None if Record::fits(staging.reference(), index, sealed) => {
-                self.commit_small(staging, index, sealed)?
+            None if Record::fits(staging.reference(), index, signed) => {
+                self.commit_small(staging, index, signed)?
             }
             // It is not as small as was said.
             None if staging.keep == Keep::Memory => {
-                self.commit_directory(&*self.stage_on_disk(staging.reference().clone())?, index, sealed)?
+                self.commit_directory(&*self.stage_on_disk(staging.reference().clone())?, index, signed)?
             }
-            None => return self.commit_directory(staging, index, sealed),
+            None => return self.commit_directory(staging, index, signed),
         };
         staging.hand_over();
         if staging.keep == Keep::Device {
@@ -120,9 +120,9 @@ impl Store {
         &self,
         staging: &Staging,
         index: &LayerIndex,
-        sealed: &[u8],
+        signed: &[u8],
     ) -> Result<Arc<Layer>, StoreError> {
-        let overhead = Layer::overhead_bytes(sealed.len(), index.chunks.len());
+        let overhead = Layer::overhead_bytes(signed.len(), index.chunks.len());
         let fits = || match self.budget.keep_to_limit(overhead, Some(index.layer)) {
             Err(StoreError::Full(_)) => Ok(false),
             kept => kept.map(|()| true),
@@ -136,7 +136,7 @@ impl Store {
         staging.kept.add(overhead);
         // A piece that was written between the bits and the layer's taking over would get no bit.
         let (backlog, paused) = (&staging.backlog, staging.backlog.pause());
-        let confirmed = staging.settle(index, sealed)?;
+        let confirmed = staging.settle(index, signed)?;
         let target = self.contents.layer_path(index.layer);
         let layer = Arc::new(Layer::open(&staging.directory, backlog.clone())?.moved_to(target.clone()));
         layer.version.inherit(&staging.version);

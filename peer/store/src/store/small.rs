@@ -35,7 +35,7 @@ impl Store {
             return Ok(Some(layer));
         }
         let Some(Stored { slot, record }) = self.contents.segments.read(task)? else { return Ok(None) };
-        let layer = self.small_layer(record.reference, &record.index, record.sealed)?;
+        let layer = self.small_layer(record.reference, &record.index, record.signed)?;
         layer.fill(&record.data)?;
         layer.retained.store(slot.is_pinned, Ordering::Relaxed);
         self.contents.segments.note_use(task);
@@ -90,9 +90,9 @@ impl Store {
         &self,
         staging: &Staging,
         index: &LayerIndex,
-        sealed: &[u8],
+        signed: &[u8],
     ) -> Result<Arc<Layer>, StoreError> {
-        let layer = self.small_layer(staging.reference().clone(), index, sealed.to_vec())?;
+        let layer = self.small_layer(staging.reference().clone(), index, signed.to_vec())?;
         let data = if layer.readable().is_full() { Some(Vec::new()) } else { staging.only_piece(index) };
         if let Some(data) = data {
             match self.append(&layer, &data, staging.kept.bytes()) {
@@ -130,7 +130,7 @@ impl Store {
 
     /// Writes a file's record, of which so many bytes are counted already.
     fn append(&self, layer: &Layer, data: &[u8], counted_bytes: u64) -> Result<(), StoreError> {
-        let record = Record::encode(layer.reference(), &layer.sealed_index()?, data);
+        let record = Record::encode(layer.reference(), &layer.signed_index()?, data);
         self.budget.make_room((record.len() as u64).saturating_sub(counted_bytes), layer.digest())?;
         self.budget.keep_few_small()?;
         self.contents.make_directories()?;
@@ -143,10 +143,10 @@ impl Store {
         &self,
         reference: Content,
         index: &LayerIndex,
-        sealed: Vec<u8>,
+        signed: Vec<u8>,
     ) -> Result<Layer, StoreError> {
         let layer =
-            Layer::in_memory(reference, index, Small { sealed, segments: self.contents.segments.clone() })?;
+            Layer::in_memory(reference, index, Small { signed, segments: self.contents.segments.clone() })?;
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         Ok(layer)
     }

@@ -37,7 +37,7 @@ fn staged_chunks_get_their_bits_only_once_they_are_written() {
     let staging = store.stage(task.content.clone()).unwrap();
     task.pieces.iter().for_each(|piece| _ = piece.push(&store, &staging).unwrap());
     assert_eq!(frame_of(&staging.chunk(1).unwrap().1), task.pieces[1].frame);
-    let layer = store.commit(&staging, &task.index, &task.sealed).unwrap();
+    let layer = store.commit(&staging, &task.index, &task.signed).unwrap();
     assert!(layer.readable().is_empty() && !layer.shareable().is_full() && layer.offered() == [0b111]);
     assert_eq!(layer.read_unwritten(2).unwrap(), task.pieces[2].data);
     let counted = store.usage().kept_bytes;
@@ -52,7 +52,7 @@ fn staged_chunks_get_their_bits_only_once_they_are_written() {
 fn a_restart_forgets_buffered_chunks() {
     let ((directory, store), task) = (new_store(1 << 30), compressed_layer(3));
     store.freeze_disk(Some(1 << 20));
-    let layer = store.commit(&store.stage(task.content.clone()).unwrap(), &task.index, &task.sealed).unwrap();
+    let layer = store.commit(&store.stage(task.content.clone()).unwrap(), &task.index, &task.signed).unwrap();
     store.keep(&layer, 1, &task.pieces[1].frame, &task.pieces[1].data).unwrap();
     assert!(layer.has_data(1));
     drop((layer, store));
@@ -63,7 +63,7 @@ fn a_restart_forgets_buffered_chunks() {
 fn only_chunks_that_were_read_and_that_a_peer_has_are_discarded() {
     let ((_directory, store), task) = (new_store(1 << 30), compressed_layer(6));
     store.freeze_disk(Some(LIMIT));
-    let layer = store.commit(&store.stage(task.content.clone()).unwrap(), &task.index, &task.sealed).unwrap();
+    let layer = store.commit(&store.stage(task.content.clone()).unwrap(), &task.index, &task.signed).unwrap();
     store.keep(&layer, 0, &task.pieces[0].frame, &task.pieces[0].data).unwrap();
     for (number, piece) in (0..).zip(&task.pieces).skip(1) {
         store.keep_from_peer(&layer, number, &piece.frame, &piece.data).unwrap();
@@ -110,7 +110,7 @@ fn staged_pieces_are_right_or_absent_in_any_history() {
                 }
             }
         }
-        let layer = store.commit(&staging, &task.index, &task.sealed).unwrap();
+        let layer = store.commit(&staging, &task.index, &task.signed).unwrap();
         thaw(&store, &layer);
         for (number, piece) in (0..).zip(&task.pieces) {
             let is_discarded = matches!(staging.chunk(number).unwrap().1.place, Place::Nowhere);

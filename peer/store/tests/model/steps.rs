@@ -100,7 +100,7 @@ impl World {
         let (staging, _) = self.stage(number);
         let (begun, store) = (self.states[number].begun.take().unwrap(), self.store.as_ref().unwrap());
         let lacked_before = store.usage().lacked_room;
-        let layer = store.commit(&staging, &task.index, &task.sealed).unwrap();
+        let layer = store.commit(&staging, &task.index, &task.signed).unwrap();
         if self.states[number].kept.is_some() {
             return 0;
         }
@@ -110,7 +110,7 @@ impl World {
                 let kept = Kept { readable: vec![true], shareable: vec![true], is_retained: false };
                 self.states[number].kept = Some(kept);
             }
-            return (data.len() + task.sealed.len() + 1024) as u64;
+            return (data.len() + task.signed.len() + 1024) as u64;
         }
         // Pieces give way to the index, and only where nothing else does.
         let (taken, honest) = (staging.len() as usize, begun.honest(task));

@@ -10,7 +10,7 @@ use d7y_types::ChunkHash;
 
 use crate::fixture::pieces::{PIECE_BYTES, Task};
 use crate::fixture::small::content;
-use crate::fixture::{flip_bits, new_store, open, seal};
+use crate::fixture::{flip_bits, new_store, open, sign_index};
 
 const PADDING: usize = 1000;
 const BYTES: u64 = 5 * PIECE_BYTES - PADDING as u64;
@@ -25,7 +25,7 @@ fn file(number: u32, last_byte: u8) -> Task {
     }
     let chunks = file.pieces.iter().map(|piece| piece.chunk).collect();
     let index = LayerIndex { padding: PADDING as u32, chunks, ..file.index };
-    Task { sealed: seal(&index), index, ..file }
+    Task { signed: sign_index(&index), index, ..file }
 }
 
 fn commit(store: &Store, file: &Task, pieces: usize) -> Arc<Layer> {
@@ -33,7 +33,7 @@ fn commit(store: &Store, file: &Task, pieces: usize) -> Arc<Layer> {
     for piece in &file.pieces[..pieces] {
         piece.push(store, &staging).unwrap();
     }
-    store.commit(&staging, &file.index, &file.sealed).unwrap()
+    store.commit(&staging, &file.index, &file.signed).unwrap()
 }
 
 fn check(store: &Arc<Store>, file: &Task, stored_bytes: u64) {

@@ -85,7 +85,7 @@ fn build(store: &Store, fixture: &Fixture, compresses: bool) -> Arc<Layer> {
             "a follower gets chunk {n}"
         );
     }
-    store.commit(&staging, &fixture.index, &fixture.sealed).unwrap()
+    store.commit(&staging, &fixture.index, &fixture.signed).unwrap()
 }
 
 fn thaw(store: &Store, layer: &Layer) {

@@ -9,11 +9,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 use crate::fake::{FRAME_BYTES, Fake, LIMIT, Server, TIMEOUT, me, reference, serving, start, within};
-use crate::raw::{self, FAILED, INDEX, OPEN, SEAL, STAGED, WORKING};
+use crate::raw::{self, FAILED, INDEX, OPEN, SIGNATURE, STAGED, WORKING};
 use crate::wires::{Over, on_both_wires};
 
 on_both_wires!(
-    pieces_wait_for_credit_and_a_seal_for_its_pieces,
+    pieces_wait_for_credit_and_a_signature_for_its_pieces,
     the_outcome_passes_any_number_of_pieces_without_credit,
     pieces_larger_than_the_first_credit_come,
     pieces_that_the_disk_lost_use_up_no_credit,
@@ -51,21 +51,21 @@ async fn offer(fake: &Fake, feeder: &Feeder) {
     }
 }
 
-async fn pieces_wait_for_credit_and_a_seal_for_its_pieces(over: Over) {
+async fn pieces_wait_for_credit_and_a_signature_for_its_pieces(over: Over) {
     let (fake, server) = serving(over, 1).await;
     let feeder = fake.will_open();
     let mut wire = opened(&server).await;
     for number in 0..FIRST + 2 {
         feeder.send(piece(&fake, number)).await.unwrap();
     }
-    feeder.send(Opening::Seal { pieces: FIRST + 2, seal: [0; 96] }).await.unwrap();
+    feeder.send(Opening::Signature { pieces: FIRST + 2, signature: [0; 96] }).await.unwrap();
     feeder.send(piece(&fake, FIRST + 2)).await.unwrap();
     expect(&mut wire, STAGED, 0..FIRST).await;
     feeder.send(Opening::Working).await.unwrap();
     expect(&mut wire, WORKING, [0]).await;
     wire.write_all(&raw::credit(2 * PIECE_BYTES)).await.unwrap();
     expect(&mut wire, STAGED, FIRST..FIRST + 2).await;
-    expect(&mut wire, SEAL, [FIRST + 2]).await;
+    expect(&mut wire, SIGNATURE, [FIRST + 2]).await;
     feeder.send(Opening::Working).await.unwrap();
     expect(&mut wire, WORKING, [0]).await;
 }

@@ -185,7 +185,7 @@ async fn a_slow_link_keeps_one_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn staged_pieces_and_their_seals_keep_their_order() {
+async fn staged_pieces_and_their_signatures_keep_their_order() {
     let (fake, server) = serving(Over::Memory, CHUNKS).await;
     let (network, openings, began) = (Network::new(&server, 8.0, 32.0), fake.will_open(), Instant::now());
     let mut stream = OpenStream::connect(network.clone(), &me(), &reference(), TIMEOUT).await.unwrap();
@@ -196,14 +196,15 @@ async fn staged_pieces_and_their_seals_keep_their_order() {
                 .send(Opening::Staged { number, record: [0; 40], frame: fake.region(number) })
                 .await
                 .unwrap();
-            openings.send(Opening::Seal { pieces: number + 1, seal: [0; 96] }).await.unwrap();
+            openings.send(Opening::Signature { pieces: number + 1, signature: [0; 96] }).await.unwrap();
         }
     };
     let receive = async {
         for expected in 0..CHUNKS {
-            let (piece, seal) = (stream.next(TIMEOUT).await.unwrap(), stream.next(TIMEOUT).await.unwrap());
+            let (piece, signature) =
+                (stream.next(TIMEOUT).await.unwrap(), stream.next(TIMEOUT).await.unwrap());
             assert!(matches!(piece, Opened::Staged { frame, .. } if frame[..4] == expected.to_le_bytes()));
-            assert!(matches!(seal, Opened::Seal { pieces, .. } if pieces == expected + 1));
+            assert!(matches!(signature, Opened::Signature { pieces, .. } if pieces == expected + 1));
         }
     };
     tokio::join!(send, receive);

@@ -32,10 +32,10 @@ async fn an_opening_yields_chunks_in_order_and_then_the_index(over: Over) {
         }
     }
     // Three parts on the wire.
-    let sealed: Bytes = (0..700_000_u32).map(|n| n as u8).collect();
-    openings.send(Opening::Index(sealed.clone())).await.unwrap();
+    let signed: Bytes = (0..700_000_u32).map(|n| n as u8).collect();
+    openings.send(Opening::Index(signed.clone())).await.unwrap();
     match stream.next(TIMEOUT).await.unwrap() {
-        Opened::Index(index) => assert_eq!(index, sealed),
+        Opened::Index(index) => assert_eq!(index, signed),
         other => panic!("{other:?}"),
     }
     let (open, Asker { peer_id, party, .. }) = fake.opened.borrow().clone().unwrap();

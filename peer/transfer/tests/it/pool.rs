@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 use crate::fake::{Fake, LIMIT, TIMEOUT, me, reference, serving, start, within};
-use crate::raw::{self, HELLO, INDEX_END, OPEN, SEAL, VERSION, WORKING};
+use crate::raw::{self, HELLO, INDEX_END, OPEN, SIGNATURE, VERSION, WORKING};
 use crate::wires::{Endpoint, Over, accept, on_both_wires};
 
 on_both_wires!(
@@ -164,7 +164,7 @@ async fn idle(over: Over, lifetime: Duration) -> (Node, Box<dyn Wire>) {
 
 async fn late_frames_do_not_reach_the_next_opening(over: Over) {
     let (node, mut socket) = idle(over, LONG).await;
-    let late = raw::message(SEAL, 0, [0, 1], &[0; 96]);
+    let late = raw::message(SIGNATURE, 0, [0, 1], &[0; 96]);
     socket.write_all(&[late, servers_hello(), raw::header(WORKING, 0, [0; 3])].concat()).await.unwrap();
     let first = node.open(&reference(), None).await.next(TIMEOUT).await.unwrap();
     assert!(matches!(first, Opened::Working), "{first:?}");

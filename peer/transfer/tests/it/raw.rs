@@ -24,7 +24,7 @@ pub const HOLDING: u8 = 22;
 pub const HAVE: u8 = 23;
 pub const WORKING: u8 = 24;
 pub const FOLLOWING: u8 = 25;
-pub const SEAL: u8 = 26;
+pub const SIGNATURE: u8 = 26;
 
 #[derive(Debug)]
 pub struct Answer {

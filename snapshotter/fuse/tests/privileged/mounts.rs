@@ -26,7 +26,7 @@ fn served_device() -> (Mounted, Arc<Mutex<Vec<u64>>>) {
         seen.lock().unwrap().push(range.length);
         reply.data(&content[range.offset as usize..size.min(range.end()) as usize]);
     };
-    (Mounted::new(Privileges::Sealed, Tree::with("device", Node::hooked(size, serve))), sizes)
+    (Mounted::new(Privileges::Restricted, Tree::with("device", Node::hooked(size, serve))), sizes)
 }
 
 fn mount_layer(mounted: &Mounted, name: &str, device_reads: DeviceReads) -> (PathBuf, MountGuard) {

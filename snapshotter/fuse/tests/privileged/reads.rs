@@ -266,7 +266,7 @@ fn a_scan_of_a_local_file_comes_in_whole_requests() {
         seen.lock().unwrap().push(range.length);
         drop(reply.file(&backing, ByteRange::new(range.offset, range.length.min(file_bytes - range.offset))));
     };
-    let mounted = Mounted::new(Privileges::Sealed, Tree::with("device", Node::hooked(file_bytes, serve)));
+    let mounted = Mounted::new(Privileges::Restricted, Tree::with("device", Node::hooked(file_bytes, serve)));
     assert!(fs::read(mounted.path("device")).unwrap() == content);
     let sizes = sizes.lock().unwrap();
     assert_eq!(sizes.iter().max(), Some(&u64::from(d7y_fuse::MAX_READ_BYTES)), "{sizes:?}");

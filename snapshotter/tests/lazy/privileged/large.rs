@@ -36,7 +36,7 @@ fn layers() -> Vec<BuiltLayer> {
             compression,
         };
         let index = LayerIndex::new(digest, diff_id, Vec::new(), bootstrap.clone());
-        BuiltLayer { layer, sealed: signer.seal(&index).unwrap(), index, chunks: Vec::new() }
+        BuiltLayer { layer, signed: signer.sign_index(&index).unwrap(), index, chunks: Vec::new() }
     };
     (1..=LAYERS).map(layer).collect()
 }

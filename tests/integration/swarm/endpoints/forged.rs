@@ -29,7 +29,7 @@ fn index(file: &FileRef, other: &[u8], key: &str) -> Vec<u8> {
     };
     let pieces = (0..).zip(other.chunks(PIECE_BYTES as usize)).map(piece).collect();
     let index = LayerIndex::new(file.task(), Sha256Digest([1; 32]), pieces, Vec::new());
-    IndexSigner::from_hex(key).unwrap().seal(&index).unwrap()
+    IndexSigner::from_hex(key).unwrap().sign_index(&index).unwrap()
 }
 
 /// The forger has none of the pieces, and any member could fetch the bait from the node. With a seed's key the same index is believed.
@@ -88,8 +88,8 @@ async fn a_seed_drops_an_import_that_has_another_digest() {
             hash: ChunkHash([0; 32]),
         };
         let index = LayerIndex::new(import.task(), digest, vec![zeros], Vec::new());
-        let sealed = IndexSigner::from_hex(&"22".repeat(32)).unwrap().seal(&index).unwrap();
-        let (liar, cluster) = (Liar::start(Lie::Denied(sealed), member("liar")).await, Cluster::new());
+        let signed = IndexSigner::from_hex(&"22".repeat(32)).unwrap().sign_index(&index).unwrap();
+        let (liar, cluster) = (Liar::start(Lie::Denied(signed), member("liar")).await, Cluster::new());
         let as_seed = seed_with(|config| config.seeds = vec![liar.address.to_string()]);
         let seed = cluster.start_with("seed", &[], as_seed).await;
         seed.wait_for_seeds().await;

@@ -32,7 +32,7 @@ impl Bob {
         let mut stream = stream.await.unwrap();
         loop {
             match stream.next(SOON).await.unwrap() {
-                Opened::Staged { .. } | Opened::Seal { .. } | Opened::Index(_) => return true,
+                Opened::Staged { .. } | Opened::Signature { .. } | Opened::Index(_) => return true,
                 Opened::TicketWanted | Opened::Failed { .. } | Opened::Elsewhere(_) => return false,
                 Opened::Working if open.purpose == d7y_transfer::Purpose::BackToSource => return false,
                 _ => {}
@@ -127,8 +127,8 @@ impl Provider for Ear {
 }
 
 /// As every Bind names it.
-pub fn pack_of(sealed: &[u8]) -> PackId {
-    d7y_rig::hostile::pack_of(&LayerIndex::decode(sealed).unwrap())
+pub fn pack_of(signed: &[u8]) -> PackId {
+    d7y_rig::hostile::pack_of(&LayerIndex::decode(signed).unwrap())
 }
 
 /// The key of a layer's blob of which these are the parts.

@@ -89,8 +89,8 @@ fn as_seed(config: &mut Config) {
 }
 
 /// Without a ticket, with one of no key, and with one of each value that is no secret.
-async fn assert_gives_bob_nothing(holder: &Peer, content: impl Into<Content>, sealed: &[u8]) {
-    let (bob, content, pack) = (Bob::called("bob"), content.into(), pack_of(sealed));
+async fn assert_gives_bob_nothing(holder: &Peer, content: impl Into<Content>, signed: &[u8]) {
+    let (bob, content, pack) = (Bob::called("bob"), content.into(), pack_of(signed));
     let open = Open { relay: Some("127.0.0.1:1".into()), ..Open::new(&content) };
     for key in [None, Some([0; 32]), Some(pack.layer.0), Some(pack.table.0)] {
         assert!(!bob.gets_by_open(holder, &open, key.map(AccessKey)).await, "Open, {key:?}");
@@ -133,7 +133,7 @@ async fn a_seeds_own_login_opens_nothing_for_bobs_node_unless_all_members_may_ha
     let member = tenants.without_login("member", &[&generous], |_| {}).await;
     member.assert_reads(&reference, &layer).await;
     // What it was given without a ticket by a peer that asks for none is no more public for that.
-    assert_gives_bob_nothing(&member, &reference, &member.sealed_index(&reference)).await;
+    assert_gives_bob_nothing(&member, &reference, &member.signed_index(&reference)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,16 +142,16 @@ async fn bob_gets_nothing_without_a_right_ticket_also_after_a_restart() {
     let seed = tenants.seed().await;
     let one = tenants.node("one", &[&seed]).await;
     one.assert_reads(&reference, &layer).await;
-    let sealed = seed.sealed_index(&reference);
+    let signed = seed.signed_index(&reference);
     for holder in [seed, one] {
-        assert_gives_bob_nothing(&holder, &reference, &sealed).await;
+        assert_gives_bob_nothing(&holder, &reference, &signed).await;
         assert!(holder.metric(REFUSED).await >= 7.0);
         holder.stop().await;
     }
     // They have no login any more, and need none to check a ticket.
     for (name, role) in [("seed", Role::Seed), ("one", Role::Node)] {
         let holder = tenants.without_login(name, &[], |config| config.role = role).await;
-        assert_gives_bob_nothing(&holder, &reference, &sealed).await;
+        assert_gives_bob_nothing(&holder, &reference, &signed).await;
         let later = tenants.node(&format!("after-{name}"), &[&holder]).await;
         later.assert_reads(&reference, &layer).await;
         assert_eq!(later.metric(FROM_ORIGIN).await, 0.0);
@@ -230,11 +230,11 @@ async fn a_forged_registry_and_a_forged_length_open_nothing() {
     layer.change(&bobs, &forged);
     let seed = tenants.seed().await;
     tenants.node("one", &[&seed]).await.assert_reads(&reference, &layer).await;
-    let sealed = seed.sealed_index(&reference);
+    let signed = seed.signed_index(&reference);
     let elsewhere =
         LayerRef { registry: forged.registry.replace("127.0.0.1", "localhost"), ..forged.clone() };
     for name in [&forged, &elsewhere] {
-        assert_gives_bob_nothing(&seed, name, &sealed).await;
+        assert_gives_bob_nothing(&seed, name, &signed).await;
     }
     let short = Open::new(LayerRef { size: 1, ..reference });
     assert!(!Bob::called("bob").gets_by_open(&seed, &short, Some(key_of(&[&[0x1f]]))).await);
@@ -267,9 +267,9 @@ async fn a_blob_of_the_mirror_goes_to_alice_and_under_no_name_to_bob() {
         }
         // The seed's login would read it as a layer, too.
         assert!(!Bob::called("bob").gets_by_open(&seed, &Open::new(&blob), None).await);
-        if let Ok(sealed) = std::fs::read(seed.store.join("layers").join(file.task().to_hex()).join("index"))
+        if let Ok(signed) = std::fs::read(seed.store.join("layers").join(file.task().to_hex()).join("index"))
         {
-            assert_gives_bob_nothing(&seed, file, &sealed).await;
+            assert_gives_bob_nothing(&seed, file, &signed).await;
         }
     }
     assert_eq!(one.metric(FROM_ORIGIN).await, 0.0);
@@ -290,7 +290,7 @@ async fn a_public_layer_costs_no_request_and_no_ticket_also_after_a_restart() {
         };
         let one = tenants.without_login("one", &[&seed], |_| {}).await;
         one.assert_reads(&reference, &layer).await;
-        let pack = pack_of(&seed.sealed_index(&reference));
+        let pack = pack_of(&seed.signed_index(&reference));
         seed.stop().await;
         one.stop().await;
         for (name, role) in [("seed", Role::Seed), ("one", Role::Node)] {

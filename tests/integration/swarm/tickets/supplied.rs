@@ -42,7 +42,7 @@ async fn assert_node_streams(access: Access) {
     assert_eq!(total(&nodes, FROM_ORIGIN).await, reference.size as f64);
     seed.assert_metric(FROM_NODE, reference.size as f64).await;
 
-    assert_gives_bob_nothing(&seed, &reference, &seed.sealed_index(&reference)).await;
+    assert_gives_bob_nothing(&seed, &reference, &seed.signed_index(&reference)).await;
     let bobs = tenants.without_login("bob", &[&seed], |_| {}).await;
     assert_eq!(refused(bobs.client.open_layer(&reference, SOON).await).0, Reason::Unauthorized);
 }
@@ -64,7 +64,7 @@ async fn a_node_lends_the_signed_url_and_streams_if_the_seed_cannot_use_it() {
         let sizes = [seed.metric(FROM_ORIGIN).await, total(&nodes, FROM_ORIGIN).await];
         assert_eq!(sizes, [by_seed, !by_seed].map(|has_read| f64::from(has_read) * reference.size as f64));
         assert!(storage.seen().iter().all(|seen| seen.authorization.is_none()), "{:?}", storage.seen());
-        assert_gives_bob_nothing(&seed, &reference, &seed.sealed_index(&reference)).await;
+        assert_gives_bob_nothing(&seed, &reference, &seed.signed_index(&reference)).await;
     }
 }
 

@@ -24,8 +24,8 @@ pub fn unfinished(name: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// It is no index.
-pub fn greedy(name: &str, sealed: &[u8]) -> Result<Vec<u8>> {
-    let index = LayerIndex::decode(sealed)?;
+pub fn greedy(name: &str, signed: &[u8]) -> Result<Vec<u8>> {
+    let index = LayerIndex::decode(signed)?;
     let PackId { layer, table } = pack_of(&index);
     let pack = [layer.0, table.0].concat();
     let numbers = (0..u32::try_from(index.chunks.len())?).cycle().flat_map(u32::to_le_bytes);

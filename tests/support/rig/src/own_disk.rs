@@ -53,8 +53,8 @@ impl Had {
         let mut layers = BTreeMap::new();
         for hex in image.layers.iter().filter_map(|(digest, _)| digest.strip_prefix("sha256:")) {
             // Some layers of an image may have been unpacked by containerd.
-            if let Ok(sealed) = fs::read(layer(recorder.store(), hex).join("index")) {
-                layers.insert(hex.to_owned(), LayerIndex::decode(&sealed)?);
+            if let Ok(signed) = fs::read(layer(recorder.store(), hex).join("index")) {
+                layers.insert(hex.to_owned(), LayerIndex::decode(&signed)?);
             }
         }
         let unknown =

@@ -60,9 +60,9 @@ impl Publication<'_> {
         if index.spans.has_segments() {
             copy = self.add_start_pack(layer, &mut index, blob)?;
         }
-        let (sealed, Registry { origin, runtime }) = (self.signer.seal(&index)?, self.registry);
-        let mut done = format!("pushed an index of {}", amount(sealed.len() as u64));
-        let manifest = runtime.block_on(origin.publisher().push_index(layer, sealed, &copy));
+        let (signed, Registry { origin, runtime }) = (self.signer.sign_index(&index)?, self.registry);
+        let mut done = format!("pushed an index of {}", amount(signed.len() as u64));
+        let manifest = runtime.block_on(origin.publisher().push_index(layer, signed, &copy));
         match runtime.block_on(origin.publisher().publish(layer, manifest.context(NOT_PUSHED)?)) {
             // Every release has another trace for the layers that it shares with the last one.
             Err(error @ OriginError::Refused { status, .. })

@@ -43,10 +43,10 @@ impl Source for Registry {
     }
 
     fn published(&self, layer: &LayerRef) -> Option<(LayerIndex, String)> {
-        let sealed =
+        let signed =
             self.runtime.block_on(self.origin.published_index(layer, MAX_INDEX_BYTES as u64)).ok()??;
-        let index = open_unchanged(&sealed).ok().filter(|index| index.layer == layer.task())?;
-        Some((LayerIndex { spans: LayerIndex::spans_in(&sealed)?, ..index }, signer_of(&sealed)?))
+        let index = open_unchanged(&signed).ok().filter(|index| index.layer == layer.task())?;
+        Some((LayerIndex { spans: LayerIndex::spans_in(&signed)?, ..index }, signer_of(&signed)?))
     }
 }
 

@@ -95,7 +95,7 @@ impl Machine for ThisMachine {
 
     fn fuse(&self, scratch: &Scratch) -> Result<()> {
         let target = scratch.directory("fuse")?;
-        let device = FuseDevice::mount(&target, Privileges::Sealed)?;
+        let device = FuseDevice::mount(&target, Privileges::Restricted)?;
         drop(device);
         Ok(mounts::unmount_lazy(&target)?)
     }

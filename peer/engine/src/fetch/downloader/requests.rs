@@ -64,7 +64,7 @@ impl Downloader {
             answer => answer,
         };
         match answer {
-            Opened::Index(sealed) => Ok(sealed),
+            Opened::Index(signed) => Ok(signed),
             Opened::Failed { code, message } => Err(OpenFailure::new(code, message)),
             _ => Err(unavailable("the requested peer does not have the layer or file yet")),
         }
@@ -73,12 +73,12 @@ impl Downloader {
     /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
     /// damaged.
     pub(super) async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
-        let sealed = self.request_index(from, layer.reference(), KeyKind::MiddleAndEnd).await?;
-        let room = self.decoding.room_for(&sealed).await;
+        let signed = self.request_index(from, layer.reference(), KeyKind::MiddleAndEnd).await?;
+        let room = self.decoding.room_for(&signed).await;
         let (this, layer) = (self.context.reads.clone(), layer.clone());
         let mend = move || {
-            this.trust.open(layer.reference(), &sealed, &room).map_err(internal)?;
-            this.store.mend_index(&layer, &sealed).map_err(internal)
+            this.trust.open(layer.reference(), &signed, &room).map_err(internal)?;
+            this.store.mend_index(&layer, &signed).map_err(internal)
         };
         tokio::task::spawn_blocking(mend).await.map_err(internal)?
     }

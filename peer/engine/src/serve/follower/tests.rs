@@ -61,9 +61,9 @@ async fn a_follower_without_credit_is_given_the_outcome() {
     let (reporter, progress) = watch::channel(Progress::default());
     let (send, _feed) = Feed::channel();
     while send.has_room() {
-        send.send(Opening::Seal { pieces: 0, seal: [0; 96] }).await.unwrap();
+        send.send(Opening::Signature { pieces: 0, signature: [0; 96] }).await.unwrap();
     }
-    reporter.borrow().seals.lock().insert(1, [0; 96]);
+    reporter.borrow().signatures.lock().insert(1, [0; 96]);
     let open = Open { from: 1, ..Open::new(layer()) };
     let following =
         Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new()).follow(progress);
