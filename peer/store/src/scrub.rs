@@ -69,7 +69,7 @@ impl Scrub {
         let forms = [(DEVICE, layer.readable()), (PACK, layer.shareable())];
         for (form, bits) in forms.into_iter().filter(|(form, _)| *form == DEVICE || layer.has_pack()) {
             let name = &bits_of(form);
-            if bits.mend().map_err(StoreError::io(layer.file(name)))? {
+            if bits.repair().map_err(StoreError::io(layer.file(name)))? {
                 store.found_damaged_file(layer, name);
             }
         }
@@ -110,7 +110,8 @@ impl Scrub {
             scrubbed.read_bytes += chunk.bytes();
             if !self.data_is(chunk) {
                 self.store.found_damage(&layer, number);
-                scrubbed.data_lost = !self.mend(number, chunk, frame.as_ref().and_then(|f| f.as_deref()))?;
+                scrubbed.data_lost =
+                    !self.repair(number, chunk, frame.as_ref().and_then(|f| f.as_deref()))?;
             }
         }
         if let Some(None) = frame {
@@ -151,9 +152,9 @@ impl Scrub {
     }
 
     /// Writes the chunk's place anew, and gives it up when that was of no use.
-    fn mend(&mut self, number: u32, chunk: &Chunk, data: Option<&[u8]>) -> Result<bool, StoreError> {
+    fn repair(&mut self, number: u32, chunk: &Chunk, data: Option<&[u8]>) -> Result<bool, StoreError> {
         let written = data.is_some_and(|data| {
-            self.layer.writer().mend_data(number, chunk.device_range().offset, data).is_ok()
+            self.layer.writer().repair_data(number, chunk.device_range().offset, data).is_ok()
         });
         if written && self.data_is(chunk) {
             return Ok(true);
@@ -173,7 +174,7 @@ impl Scrub {
             if !zeros {
                 damaged = true;
                 let path = StoreError::io(self.layer.file("device"));
-                self.layer.writer().mend_data(number, found, &vec![0; bytes]).map_err(path)?;
+                self.layer.writer().repair_data(number, found, &vec![0; bytes]).map_err(path)?;
             }
             at = found + bytes as u64;
         }
@@ -197,7 +198,7 @@ impl Scrub {
 
 impl Store {
     /// Replaces a damaged index by the same one of another peer. The caller has verified its signature.
-    pub fn mend_index(&self, layer: &Layer, signed: &[u8]) -> Result<(), StoreError> {
+    pub fn repair_index(&self, layer: &Layer, signed: &[u8]) -> Result<(), StoreError> {
         layer.check_index(signed)?;
         if layer.is_small() {
             return Ok(());

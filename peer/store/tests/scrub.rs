@@ -147,7 +147,7 @@ fn staged_for(name: &str) -> usize {
 }
 
 #[test]
-fn a_flip_in_any_file_of_a_running_store_is_found_and_mended() {
+fn a_flip_in_any_file_of_a_running_store_is_found_and_repaired() {
     for name in FILES {
         let rig = Rig::new(noise(), staged_for(name));
         let kept = rig.store.usage().kept_bytes;
@@ -289,8 +289,8 @@ fn a_mounted_layer_keeps_its_place_and_takes_its_index_from_a_peer() {
     let mut other = fixture(1);
     other.index.chunks[1].hash = ChunkHash([9; 32]);
     let other = sign_index(&other.index);
-    rig.store.mend_index(&layer, &other).unwrap_err();
-    rig.store.mend_index(&layer, &rig.fixture.signed).unwrap();
+    rig.store.repair_index(&layer, &other).unwrap_err();
+    rig.store.repair_index(&layer, &rig.fixture.signed).unwrap();
     rig.assert_whole("mended");
 }
 

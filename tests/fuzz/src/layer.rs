@@ -142,7 +142,7 @@ impl ChunkSink for Again<'_> {
 }
 
 /// The archive with the checksums that its headers should have.
-pub fn mended(archive: &[u8]) -> Vec<u8> {
+pub fn repaired(archive: &[u8]) -> Vec<u8> {
     let mut archive = archive.to_vec();
     for block in archive.as_chunks_mut::<512>().0 {
         if block[257..262] == *b"ustar" {

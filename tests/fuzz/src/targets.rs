@@ -95,7 +95,7 @@ fn tar(data: &[u8]) {
         0 => layer::build(blob, Compression::Gzip),
         1 => layer::build(blob, Compression::Zstd),
         2 => build_readable(blob),
-        _ => build_readable(&layer::mended(blob)),
+        _ => build_readable(&layer::repaired(blob)),
     }
 }
 

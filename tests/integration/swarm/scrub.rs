@@ -25,7 +25,7 @@ async fn wait_for_bytes(file: &Path, wanted: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() {
+async fn what_the_disk_of_a_running_node_changes_is_repaired_or_fetched_unasked() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     seed.store_compressed(&reference, &layer);

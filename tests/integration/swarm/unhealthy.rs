@@ -43,7 +43,7 @@ async fn a_sick_registry_is_ridden_out_by_the_seed_and_read_once() {
 
 /// Pulls went on failing for some seconds, and the next one waited for another twelve.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mended_registry_is_read_at_once() {
+async fn a_repaired_registry_is_read_at_once() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let scheduler = Scheduler::start().await;
     let role = seed_with(hasty);
@@ -59,11 +59,11 @@ async fn a_mended_registry_is_read_at_once() {
     let reference = tried.push(&registry);
     assert!(node.client.open_layer(&reference, Duration::from_secs(3)).await.is_err());
     registry.always(Turn::Serve);
-    let mended = Instant::now();
+    let repaired = Instant::now();
     let new = other.push(&registry);
     tokio::join!(node.assert_reads(&reference, &tried), node.assert_reads(&new, &other));
     // The pause before the next attempt is 4 s by then; the rest is for a busy machine.
-    assert!(mended.elapsed() < Duration::from_secs(10), "{:?}", mended.elapsed());
+    assert!(repaired.elapsed() < Duration::from_secs(10), "{:?}", repaired.elapsed());
 }
 
 /// The index is known, and the seed that had the chunks is gone.
@@ -100,7 +100,7 @@ async fn a_layer_is_read_where_another_image_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_rotten_frame_at_the_only_seed_costs_one_chunk_and_is_mended() {
+async fn one_rotten_frame_at_the_only_seed_costs_one_chunk_and_is_repaired() {
     let (cluster, registry, layer, reference) = Cluster::with_quick_fallback().with_layer(20, 50_000).await;
     let seed = cluster.seed_of(&reference).await;
     let node = cluster.start_lazy("node", &[&seed]).await;

@@ -102,7 +102,7 @@ fn the_only_holder_is_not_waited_for_once_it_is_believed_no_more() {
 
 /// It had looked a moment before, or the fault was not on its disk. After ten seconds it was not even asked again.
 #[test]
-fn the_only_holder_is_not_waited_for_when_it_finds_nothing_to_mend() {
+fn the_only_holder_is_not_waited_for_when_it_finds_nothing_to_repair() {
     play(&format!(
         "{ROTTEN_SEED}
         until 9900 ms never reads the origin

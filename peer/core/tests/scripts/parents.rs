@@ -181,7 +181,7 @@ fn a_holder_that_lies_is_not_waited_for_as_one_that_restarts_is() {
 }
 
 #[test]
-fn a_piece_that_is_rotten_again_after_its_holder_has_mended_it_is_complained_of() {
+fn a_piece_that_is_rotten_again_after_its_holder_has_repaired_it_is_complained_of() {
     play(&format!(
         "{ROTTEN_SEED}
         until 900 ms never complains

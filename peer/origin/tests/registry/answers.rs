@@ -123,9 +123,9 @@ async fn check(speaker: Speaker, answer: &str, verdict: Verdict, turn: Turn) {
     site.once(turn.clone());
     let (received, outcome) = read(&origin(None), &site.layer, 0).await;
     // A single redirect to the same URL is no loop, and is followed.
-    let mends = verdict != Verdict::Final || is_loop;
-    assert_eq!(outcome.is_ok(), mends, "{name}, once: {outcome:?}");
-    assert!(!mends || received == content(SIZE), "{name}, once");
+    let repairs = verdict != Verdict::Final || is_loop;
+    assert_eq!(outcome.is_ok(), repairs, "{name}, once: {outcome:?}");
+    assert!(!repairs || received == content(SIZE), "{name}, once");
 
     let site = Site::start(speaker).await;
     site.always(turn.clone());

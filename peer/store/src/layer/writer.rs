@@ -109,7 +109,7 @@ impl ChunkWriter<'_> {
 
     /// Writes what a chunk's bit vouches for over what lies there instead: whoever has the device mounted reads on in the
     /// same file.
-    pub fn mend_data(&self, number: u32, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub fn repair_data(&self, number: u32, offset: u64, data: &[u8]) -> io::Result<()> {
         let _writing = self.writing(number);
         self.layer.version.change(|| self.layer.device.write(data, offset))
     }

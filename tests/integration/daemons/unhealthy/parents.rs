@@ -40,7 +40,7 @@ async fn c5_a_parent_that_sends_what_is_no_layer_is_asked_once_and_so_is_the_reg
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn c6_one_rotten_frame_at_the_only_seed_holds_up_one_chunk_until_the_seed_has_mended_it() {
+async fn c6_one_rotten_frame_at_the_only_seed_holds_up_one_chunk_until_the_seed_has_repaired_it() {
     let (registry, layer, seed) = Peer::seed_with(20, &[QUICK_FALLBACK, ONE_ATTEMPT]).await;
     let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[]).await;
     let device = node.open(&layer).await;

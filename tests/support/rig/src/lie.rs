@@ -149,19 +149,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valid_frames_are_wrong_until_they_are_put_back_whatever_the_peer_mends() {
+    fn valid_frames_are_wrong_until_they_are_put_back_whatever_the_peer_repairs() {
         let file = tempfile::tempfile().unwrap();
         let truth = [[1; 8], [2; 8], [3; 8]];
         file.write_all_at(truth.as_flattened(), 0).unwrap();
         let mut pack = Pack { file, places: vec![Some(0), Some(8), Some(16)], wrong: HashMap::new() };
         let are_true = |pack: &Pack| [0, 1, 2].map(|at| pack.word(at as u64 * 8).unwrap() == truth[at]);
-        let mend_the_first = |pack: &Pack| pack.file.write_all_at(&truth[0], 0).unwrap();
+        let repair_the_first = |pack: &Pack| pack.file.write_all_at(&truth[0], 0).unwrap();
         pack.alter(&[0b011]).unwrap();
         assert_eq!(are_true(&pack), [false, false, true]);
-        mend_the_first(&pack);
+        repair_the_first(&pack);
         pack.alter(&[0b111]).unwrap();
         assert_eq!(are_true(&pack), [false; 3]);
-        mend_the_first(&pack);
+        repair_the_first(&pack);
         pack.put_back().unwrap();
         assert_eq!(are_true(&pack), [true; 3]);
     }

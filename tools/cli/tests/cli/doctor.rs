@@ -11,7 +11,7 @@ fn peer_file(directory: &tempfile::TempDir, text: &str) -> String {
 }
 
 #[test]
-fn faults_are_named_with_what_mends_them_and_the_exit_code_says_so() {
+fn faults_are_named_with_what_fixes_them_and_the_exit_code_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let (peer, nowhere) =
         (&peer_file(&directory, "store:\n  limits: 5GiB\n"), directory.path().join("none.yaml"));

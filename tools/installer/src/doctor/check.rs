@@ -16,8 +16,8 @@ pub struct Check {
     pub state: State,
     pub detail: String,
     /// Nothing when all is well.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub mend: Option<Mend>,
+    #[serde(rename = "mend", skip_serializing_if = "Option::is_none")]
+    pub fix: Option<Fix>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, strum_macros::Display)]
@@ -31,17 +31,17 @@ pub enum State {
     Failed,
 }
 
-/// What mends a fault: never prose, so that it can be typed as it stands.
+/// What fixes a fault: never prose, so that it can be typed as it stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct Mend {
+pub struct Fix {
     text: String,
     /// On another machine.
     #[serde(skip)]
     pub is_remote: bool,
 }
 
-impl Mend {
+impl Fix {
     pub fn run(command: impl Into<String>) -> Self {
         Self { text: command.into(), is_remote: false }
     }
@@ -63,7 +63,7 @@ impl Mend {
     }
 }
 
-impl fmt::Display for Mend {
+impl fmt::Display for Fix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
@@ -71,14 +71,14 @@ impl fmt::Display for Mend {
 
 impl Check {
     pub fn ok(name: &'static str, detail: impl Into<String>) -> Self {
-        Self { name, state: State::Ok, detail: detail.into(), mend: None }
+        Self { name, state: State::Ok, detail: detail.into(), fix: None }
     }
 
-    pub fn warning(name: &'static str, detail: impl Into<String>, mend: Mend) -> Self {
-        Self { name, state: State::Warning, detail: detail.into(), mend: Some(mend) }
+    pub fn warning(name: &'static str, detail: impl Into<String>, fix: Fix) -> Self {
+        Self { name, state: State::Warning, detail: detail.into(), fix: Some(fix) }
     }
 
-    pub fn failed(name: &'static str, detail: impl Into<String>, mend: Mend) -> Self {
-        Self { name, state: State::Failed, detail: detail.into(), mend: Some(mend) }
+    pub fn failed(name: &'static str, detail: impl Into<String>, fix: Fix) -> Self {
+        Self { name, state: State::Failed, detail: detail.into(), fix: Some(fix) }
     }
 }

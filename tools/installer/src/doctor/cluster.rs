@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use d7y_identity::{Identity, IdentityError, JoinError, Membership};
 use tokio::time::timeout;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::network::TIMEOUT;
 use super::settings::{Settings, is_forbidden};
 
@@ -19,18 +19,18 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
         let detail = format!(
             "skipped this check and those of the manager, scheduler and seeds: only root can read {shown}"
         );
-        return (Identity::unencrypted(&config.peer_id), Check::warning(NAME, detail, Mend::sudo()));
+        return (Identity::unencrypted(&config.peer_id), Check::warning(NAME, detail, Fix::sudo()));
     }
     let identity = match config.identity(&config.name().unwrap_or_default()) {
         Ok(identity) => identity,
         Err(error) => {
-            let mend = match error {
+            let fix = match error {
                 IdentityError::OtherRole(_) => join_again(settings),
-                _ => Mend::run(format!(
+                _ => Fix::run(format!(
                     "d7y cluster init --file {shown}  # on the first host; the other hosts join with a token or get a copy"
                 )),
             };
-            return (Identity::unencrypted(&config.peer_id), Check::failed(NAME, error.to_string(), mend));
+            return (Identity::unencrypted(&config.peer_id), Check::failed(NAME, error.to_string(), fix));
         }
     };
     let check = match identity.membership() {
@@ -75,14 +75,14 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
             let detail = format!(
                 "the certificate of {name} {left}, and the manager does not answer; hosts accept expired certificates while it is down"
             );
-            Check::warning(NAME, detail, Mend::run_on(&manager.address, "systemctl start d7y-manager"))
+            Check::warning(NAME, detail, Fix::run_on(&manager.address, "systemctl start d7y-manager"))
         }
     }
 }
 
-pub fn join_again(settings: &Settings) -> Mend {
+pub fn join_again(settings: &Settings) -> Fix {
     let manager = &settings.peer.manager.address;
-    Mend::run(format!(
+    Fix::run(format!(
         "d7y cluster join --replace {manager} TOKEN  # get TOKEN from `d7y cluster join-token` on the manager's host"
     ))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::check::{Check, Mend, VERIFIERS};
+use super::check::{Check, Fix, VERIFIERS};
 use super::machine::{Machine, PluginState};
 use super::settings::{Settings, is_forbidden};
 use super::{Args, DEFAULT_SNAPSHOTTER, daemons, hosts, kata, pods, storage, system};
@@ -31,7 +31,7 @@ pub async fn check(
                 checks.push(Check::warning(
                     RUNNING,
                     "not checked: only root can ask containerd",
-                    Mend::sudo(),
+                    Fix::sudo(),
                 ));
             }
             plugin => {
@@ -69,11 +69,11 @@ fn kubelet(args: &Args, settings: &Settings) -> Option<Check> {
     // Setup does not replace another program's image service.
     let is_taken = overriding.is_some() || containerd::kubelet::other_service(&config).is_some();
     let path = overriding.as_ref().unwrap_or(path);
-    let mend = match is_expected && !is_taken {
-        true => Mend::run("d7y setup"),
-        false => Mend::set(format!("imageServiceEndpoint: {wanted}"), path, "systemctl restart kubelet"),
+    let fix = match is_expected && !is_taken {
+        true => Fix::run("d7y setup"),
+        false => Fix::set(format!("imageServiceEndpoint: {wanted}"), path, "systemctl restart kubelet"),
     };
-    Some(Check::warning(KUBELET, detail, mend))
+    Some(Check::warning(KUBELET, detail, fix))
 }
 
 /// The program, and what it makes of its configuration.
@@ -85,29 +85,29 @@ fn versioned(
 ) -> Vec<Check> {
     if is_forbidden(&args.containerd_config) {
         let detail = format!("not checked: only root can read {}", args.containerd_config.display());
-        return vec![Check::warning(CONFIG, detail, Mend::sudo())];
+        return vec![Check::warning(CONFIG, detail, Fix::sudo())];
     }
     let release = machine.read(system::RELEASE_FILE);
     let version = match Version::of(&args.containerd, "install containerd, or pass --containerd") {
         Ok(version) => version,
         Err(error) => {
-            let mend = Mend::run(system::containerd_package(&release, false));
-            return vec![Check::failed(VERSION, format!("{error:#}"), mend)];
+            let fix = Fix::run(system::containerd_package(&release, false));
+            return vec![Check::failed(VERSION, format!("{error:#}"), fix)];
         }
     };
     let (config, upgrade) = (&settings.snapshotter, system::containerd_package(&release, true));
     let stanza = match Stanza::new(version, &config.socket, &config.root_directory) {
         Ok(stanza) => stanza.with(user_namespaces),
         Err(error) => {
-            let mend = Mend::run(format!("{upgrade} && systemctl restart containerd"));
-            return vec![Check::failed(VERSION, format!("{error:#}"), mend)];
+            let fix = Fix::run(format!("{upgrade} && systemctl restart containerd"));
+            return vec![Check::failed(VERSION, format!("{error:#}"), fix)];
         }
     };
     let found = Check::ok(VERSION, format!("{} is version {version}", args.containerd.display()));
     let unusable = |error: anyhow::Error| {
         let (path, program) = (args.containerd_config.display(), args.containerd.display());
-        let mend = Mend::run(format!("sudoedit {path} && {program} --config {path} config dump"));
-        Check::failed(CONFIG, format!("{error:#}"), mend)
+        let fix = Fix::run(format!("sudoedit {path} && {program} --config {path} config dump"));
+        Check::failed(CONFIG, format!("{error:#}"), fix)
     };
     let effective = &match containerd::dump(&args.containerd, &args.containerd_config) {
         Ok(effective) => effective,
@@ -117,7 +117,7 @@ fn versioned(
     let mut checks = vec![found, configured.unwrap_or_else(unusable)];
     checks.extend(verifiers(args, settings, (version, upgrade), effective));
     let (config, layout, install) = (&*args.containerd_config, args.layout.as_ref(), install(args, settings));
-    let restart = Mend::run(format!("systemctl restart {}", args.containerd_unit()));
+    let restart = Fix::run(format!("systemctl restart {}", args.containerd_unit()));
     let due_restart = is_restart_due(args, settings).then_some(restart);
     checks.extend(hosts::Hosts { version, config, effective, layout, install, due_restart }.check());
     checks.extend(registries(args, settings, effective));
@@ -141,25 +141,25 @@ fn verifiers(
             "containerd {version} does not call the image verifiers in {directory} for pods; {} does",
             pulls::TRANSFER_SINCE
         );
-        let mend = Mend::run(format!("{upgrade} && {restart}"));
-        return Some(Check::warning(VERIFIERS, detail, mend));
+        let fix = Fix::run(format!("{upgrade} && {restart}"));
+        return Some(Check::warning(VERIFIERS, detail, fix));
     }
     if let Some((key, value)) = pulls::bypass(effective) {
         let detail = format!(
             "pods' images bypass the image verifiers in {directory}, because {key} makes containerd pull without its transfer service"
         );
-        let mend = match pulls::disable_annotations(version, effective) {
+        let fix = match pulls::disable_annotations(version, effective) {
             Some(true) => install(args, settings),
-            _ => Mend::set(format!("{key} = {value}"), config, install(args, settings)),
+            _ => Fix::set(format!("{key} = {value}"), config, install(args, settings)),
         };
-        return Some(Check::failed(VERIFIERS, detail, mend));
+        return Some(Check::failed(VERIFIERS, detail, fix));
     }
     if is_restart_due(args, settings) {
         let detail = format!(
             "{} has changed since containerd started, so pods' images may still bypass the image verifiers in {directory}",
             config.display()
         );
-        return Some(Check::warning(VERIFIERS, detail, Mend::run(restart)));
+        return Some(Check::warning(VERIFIERS, detail, Fix::run(restart)));
     }
     Some(Check::ok(VERIFIERS, format!("pods' images pass the image verifiers in {directory}")))
 }
@@ -183,8 +183,8 @@ fn registries(args: &Args, settings: &Settings, effective: &Document) -> Option<
             "containerd reads registry settings from {theirs}, but d7y-peer reads them from {}",
             own.display()
         );
-        let mend = settings.set_peer(format!("origin.certsDirectory: {theirs}"));
-        return Some(Check::warning(REGISTRIES, detail, mend));
+        let fix = settings.set_peer(format!("origin.certsDirectory: {theirs}"));
+        return Some(Check::warning(REGISTRIES, detail, fix));
     }
     found.in_the_file.then(|| {
         let path = args.containerd_config.display();
@@ -196,7 +196,7 @@ fn registries(args: &Args, settings: &Settings, effective: &Document) -> Option<
         Check::warning(
             REGISTRIES,
             detail,
-            Mend::set(line, &args.containerd_config, "systemctl restart containerd"),
+            Fix::set(line, &args.containerd_config, "systemctl restart containerd"),
         )
     })
 }
@@ -218,8 +218,8 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
     if let Some(others) = stanza.without_cri(&effective) {
         let detail = format!("{path} disables the CRI plugin: Kubernetes cannot use this node");
         let line = format!("disabled_plugins = {others:?}");
-        let mend = Mend::set(line, &args.containerd_config, "systemctl restart containerd");
-        return Ok(Check::warning(CONFIG, detail, mend));
+        let fix = Fix::set(line, &args.containerd_config, "systemctl restart containerd");
+        return Ok(Check::warning(CONFIG, detail, fix));
     }
     let root_flag = args.layout.as_ref().and_then(|layout| layout.data_directory.as_deref());
     let root = &settings.snapshotter.root_directory;
@@ -232,21 +232,21 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
 fn image_fs(directory: &Path, root: &Path) -> Option<Check> {
     if !directory.is_dir() {
         let detail = format!("{} is missing: the kubelet sees no disk space for images", directory.display());
-        return Some(Check::warning(CONFIG, detail, Mend::run(format!("mkdir -p {}", directory.display()))));
+        return Some(Check::warning(CONFIG, detail, Fix::run(format!("mkdir -p {}", directory.display()))));
     }
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
     (device(directory) != Some(device(root)?)).then(|| {
         let (directory, root) = (directory.display(), root.display());
         let detail = format!("the kubelet measures the disk of {directory}, but the images are in {root}");
-        Check::warning(CONFIG, detail, Mend::run(format!("rmdir {directory} && ln -s {root} {directory}")))
+        Check::warning(CONFIG, detail, Fix::run(format!("rmdir {directory} && ln -s {root} {directory}")))
     })
 }
 
 /// Says whatever is not as `d7y containerd config` has it by default: the stanza must name this snapshotter.
-fn install(args: &Args, settings: &Settings) -> Mend {
+fn install(args: &Args, settings: &Settings) -> Fix {
     // Only setup knows a distribution's drop-ins, and repairs the images after the restart.
     if args.layout.as_ref().is_some_and(|layout| layout.kubelet.is_some()) {
-        return Mend::run("d7y setup");
+        return Fix::run("d7y setup");
     }
     let config = &settings.snapshotter;
     let flags = [
@@ -260,25 +260,25 @@ fn install(args: &Args, settings: &Settings) -> Mend {
     for (flag, value, _) in flags.into_iter().filter(|(_, value, default)| *value != Path::new(default)) {
         command.push_str(&format!(" {flag} {}", value.display()));
     }
-    Mend::run(command + " && systemctl restart containerd")
+    Fix::run(command + " && systemctl restart containerd")
 }
 
 /// The configuration is read at the start: a running containerd may know nothing of it yet.
 fn running(socket: &Path, plugin: Result<PluginState>, unit: &str) -> Check {
     let shown = socket.display();
-    let (detail, mend) = match plugin {
+    let (detail, fix) = match plugin {
         Ok(PluginState::Loaded) => {
             return Check::ok(RUNNING, format!("containerd at {shown} has loaded the plugin {PLUGIN}"));
         }
         Ok(PluginState::Broken(why)) => (
             format!("containerd's plugin {PLUGIN} failed: {why}"),
-            Mend::run(format!("systemctl restart d7y-snapshotter {unit}")),
+            Fix::run(format!("systemctl restart d7y-snapshotter {unit}")),
         ),
         Ok(PluginState::Missing) => (
             format!("containerd at {shown} runs without the plugin {PLUGIN}"),
-            Mend::run(format!("systemctl restart {unit}")),
+            Fix::run(format!("systemctl restart {unit}")),
         ),
         Err(error) => (format!("no containerd answers at {shown}: {error:#}"), daemons::start(unit)),
     };
-    Check::failed(RUNNING, detail, mend)
+    Check::failed(RUNNING, detail, fix)
 }

@@ -8,7 +8,7 @@ use d7y_command::http;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::network::TIMEOUT;
 use super::settings::Settings;
 
@@ -21,8 +21,8 @@ pub async fn check(settings: &Settings) -> Vec<Check> {
             let (looks, is) = (snapshotter.peer.socket.display(), peer.local.socket.display());
             let detail =
                 format!("the snapshotter connects to the peer at {looks}, but the peer listens at {is}");
-            let mend = settings.set_snapshotter(format!("peer.socket: {is}"));
-            checks.push(Check::failed("peer.socket", detail, mend));
+            let fix = settings.set_snapshotter(format!("peer.socket: {is}"));
+            checks.push(Check::failed("peer.socket", detail, fix));
         }
     }
     if let Some(address) = peer.observability.listen.first() {
@@ -36,22 +36,22 @@ pub async fn check(settings: &Settings) -> Vec<Check> {
 
 async fn socket(name: &'static str, unit: &str, path: &Path) -> Check {
     let shown = path.display();
-    let (problem, mend) = match timeout(TIMEOUT, UnixStream::connect(path)).await {
+    let (problem, fix) = match timeout(TIMEOUT, UnixStream::connect(path)).await {
         Ok(Ok(_)) => return Check::ok(name, format!("{shown} answers")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
             return Check::warning(
                 name,
                 format!("not checked: only root can connect to {shown}"),
-                Mend::sudo(),
+                Fix::sudo(),
             );
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             (format!("the daemon is not listening ({error})"), start(unit))
         }
         Ok(Err(error)) => (error.to_string(), start(unit)),
-        Err(_) => ("no answer".to_owned(), Mend::run(format!("systemctl restart {unit}"))),
+        Err(_) => ("no answer".to_owned(), Fix::run(format!("systemctl restart {unit}"))),
     };
-    Check::failed(name, format!("{shown}: {problem}"), mend)
+    Check::failed(name, format!("{shown}: {problem}"), fix)
 }
 
 async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
@@ -63,7 +63,7 @@ async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
         Ok(answer) => Check::failed(
             name,
             answer.body.trim().replace('\n', "; "),
-            Mend::run(format!(
+            Fix::run(format!(
                 "journalctl -u {unit} -n 50  # docs/how-to/troubleshoot.md explains each problem"
             )),
         ),
@@ -72,6 +72,6 @@ async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
 }
 
 /// A daemon that cannot start says why in its log.
-pub fn start(unit: &str) -> Mend {
-    Mend::run(format!("systemctl start {unit} || journalctl -u {unit} -n 20"))
+pub fn start(unit: &str) -> Fix {
+    Fix::run(format!("systemctl start {unit} || journalctl -u {unit} -n 20"))
 }

@@ -7,7 +7,7 @@ use d7y_peer::status::DiskView;
 use d7y_peer_client::LocalClient;
 use d7y_proto::local::GetStatus;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::settings::Settings;
 
 const NAME: &str = "disk.speed";
@@ -21,7 +21,7 @@ pub async fn check(settings: &Settings) -> Option<Check> {
     // With a wait, the answer leaves out the layers.
     let wanted = GetStatus { wait_ms: 1, lacked_room: 0 };
     let status = LocalClient::new(&settings.peer.local.socket).status_of(wanted, ANSWER_WITHIN).await.ok()?;
-    let faster_disk = Mend::set(
+    let faster_disk = Fix::set(
         "store.directory: DIRECTORY ON A FASTER DISK",
         &settings.peer_file,
         "d7y setup  # or raise the volume's throughput; for the chart, see docs/how-to/sizing.md",
@@ -29,9 +29,9 @@ pub async fn check(settings: &Settings) -> Option<Check> {
     Some(to_check(&status.disk?.into(), faster_disk))
 }
 
-fn to_check(disk: &DiskView, mend: Mend) -> Check {
+fn to_check(disk: &DiskView, fix: Fix) -> Check {
     match slow_disk(disk) {
-        Some(problem) => Check::warning(NAME, problem, mend),
+        Some(problem) => Check::warning(NAME, problem, fix),
         None => Check::ok(NAME, format!("{} has kept up since the peer started", subject(disk))),
     }
 }
@@ -83,7 +83,7 @@ mod tests {
                 upload_wait_ms,
                 ..Default::default()
             };
-            let check = to_check(&disk, Mend::sudo());
+            let check = to_check(&disk, Fix::sudo());
             assert!(check.state == state && check.detail.ends_with(expected), "{disk:?}: {check:?}");
         }
     }

@@ -4,7 +4,7 @@ use d7y_fuse::mounts::FileBackedErofs;
 use d7y_snapshotter::config::DriverChoice;
 use d7y_snapshotter::layers::Driver;
 
-use super::check::{Check, Mend, State};
+use super::check::{Check, Fix, State};
 use super::machine::Machine;
 use super::scratch::Scratch;
 use super::settings::Settings;
@@ -24,7 +24,7 @@ pub fn check(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> 
     match machine.driver_in_use(run) {
         Some(used) if used != driver && check.state != State::Failed => {
             let detail = format!("the driver is {used}, but a restart would choose {driver}");
-            Check::warning(NAME, detail, Mend::run("systemctl restart d7y-snapshotter"))
+            Check::warning(NAME, detail, Fix::run("systemctl restart d7y-snapshotter"))
         }
         _ => check,
     }
@@ -39,7 +39,7 @@ fn fuse(settings: &Settings, machine: &impl Machine) -> Check {
         "the driver is FUSE, but older containers still use EROFS, where a cache can miss a changed file";
     let list =
         format!("grep -F {}/m/ /proc/mounts | grep ^overlay  # replace these containers", run.display());
-    Check::warning(NAME, detail, Mend::run(list))
+    Check::warning(NAME, detail, Fix::run(list))
 }
 
 fn erofs(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> Check {
@@ -50,7 +50,7 @@ fn erofs(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> Chec
         }
         kernel @ FileBackedErofs::ZeroFills => {
             let auto =
-                Mend::set("driver: auto", &settings.snapshotter_file, "d7y setup  # or update the kernel");
+                Fix::set("driver: auto", &settings.snapshotter_file, "d7y setup  # or update the kernel");
             Check::warning(NAME, format!("the driver is EROFS, as configured, but {kernel}"), auto)
         }
         kernel => Check::failed(
@@ -61,7 +61,7 @@ fn erofs(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> Chec
     }
 }
 
-fn way_to_erofs(settings: &Settings, machine: &impl Machine, kernel: &FileBackedErofs) -> Mend {
+fn way_to_erofs(settings: &Settings, machine: &impl Machine, kernel: &FileBackedErofs) -> Fix {
     let release = machine.read(system::RELEASE_FILE);
     let version = machine.read(system::KERNEL_FILE).parse::<Version>();
     let mounts_files = version.is_ok_and(|version| (version.major, version.minor) >= (6, 12));

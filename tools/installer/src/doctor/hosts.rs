@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use crate::containerd::{self, Document, Layout, PROXY, Version, config_path, links, pulls};
 
 const HOSTS: &str = "containerd.hosts";
@@ -16,9 +16,9 @@ pub struct Hosts<'a> {
     pub effective: &'a Document,
     pub layout: Option<&'a Layout>,
     /// The command that updates d7y's settings.
-    pub install: Mend,
+    pub install: Fix,
     /// The command that restarts containerd, if `config` has changed since its start.
-    pub due_restart: Option<Mend>,
+    pub due_restart: Option<Fix>,
 }
 
 impl Hosts<'_> {
@@ -44,11 +44,11 @@ impl Hosts<'_> {
         let detail = format!(
             "pods' pulls ignore the mirrors and CAs in {value}, because containerd's transfer service needs a config_path with one directory"
         );
-        let mend = self.file_for_the_user(value).map_or(self.install.clone(), |file| {
+        let fix = self.file_for_the_user(value).map_or(self.install.clone(), |file| {
             let then = format!("move the other directories' settings there; {}", self.install);
-            Mend::set(format!("config_path = {first:?}"), &file, then)
+            Fix::set(format!("config_path = {first:?}"), &file, then)
         });
-        Some(Check::failed(HOSTS, detail, mend))
+        Some(Check::failed(HOSTS, detail, fix))
     }
 
     /// The file in which the user must change the value, because d7y cannot.

@@ -7,7 +7,7 @@ use d7y_fuse::mounts::IdMappedMounts;
 use d7y_snapshotter::config::DriverChoice;
 use rustix::io::Errno;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::driver::{self, ROOT_ELSEWHERE};
 use super::machine::Machine;
 use super::scratch::Scratch;
@@ -17,16 +17,16 @@ use super::{storage, system};
 pub fn check(settings: &Settings, machine: &impl Machine, id_mapped: Option<&IdMappedMounts>) -> Vec<Check> {
     if !machine.is_root() {
         let detail = "EROFS, FUSE and overlayfs were not tried: mounting needs root";
-        return vec![Check::warning("kernel", detail, Mend::sudo())];
+        return vec![Check::warning("kernel", detail, Fix::sudo())];
     }
     let scratch = match Scratch::near(&settings.snapshotter.root_directory) {
         Ok(scratch) => scratch,
         Err(error) => {
-            let mend = match error.downcast_ref().map(io::Error::kind) {
+            let fix = match error.downcast_ref().map(io::Error::kind) {
                 Some(io::ErrorKind::StorageFull) => storage::free_space(&settings.snapshotter.root_directory),
                 _ => settings.set_snapshotter("rootDirectory: DIRECTORY THAT ROOT CAN WRITE IN"),
             };
-            return vec![Check::failed("kernel", format!("cannot test mounts: {error:#}"), mend)];
+            return vec![Check::failed("kernel", format!("cannot test mounts: {error:#}"), fix)];
         }
     };
     let mut checks = vec![
@@ -53,7 +53,7 @@ pub fn id_mapped_mounts(config: &d7y_snapshotter::Config, machine: &impl Machine
 fn fuse(tried: Result<()>) -> Check {
     match tried {
         Ok(()) => Check::ok("kernel.fuse", "/dev/fuse was opened and mounted"),
-        Err(error) => Check::failed("kernel.fuse", format!("{error:#}"), Mend::run("modprobe fuse")),
+        Err(error) => Check::failed("kernel.fuse", format!("{error:#}"), Fix::run("modprobe fuse")),
     }
 }
 
@@ -62,11 +62,11 @@ fn overlay(settings: &Settings, tried: Result<()>) -> Check {
         return Check::ok("kernel.overlayfs", "overlayfs works on this file system");
     };
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    let mend = match causes.any(|cause| Errno::from_io_error(cause) == Some(Errno::NODEV)) {
-        true => Mend::run("modprobe overlay"),
+    let fix = match causes.any(|cause| Errno::from_io_error(cause) == Some(Errno::NODEV)) {
+        true => Fix::run("modprobe overlay"),
         false => settings.set_snapshotter(ROOT_ELSEWHERE),
     };
-    Check::failed("kernel.overlayfs", format!("{error:#}"), mend)
+    Check::failed("kernel.overlayfs", format!("{error:#}"), fix)
 }
 
 fn other_owners(found: Option<&IdMappedMounts>) -> Check {

@@ -6,7 +6,7 @@ use d7y_identity::Identity;
 use d7y_manager_client::{AskError, Discovered};
 use tokio::time::timeout;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::network::TIMEOUT;
 use super::settings::Settings;
 
@@ -39,17 +39,17 @@ pub async fn ask(settings: &Settings, identity: &Identity) -> Option<(Check, Dis
             Some((check, Discovered { schedulers, seeds, ..Discovered::default() }))
         }
         Err(problem) => {
-            let mend = match &problem {
+            let fix = match &problem {
                 AskError::NoCluster(_) => settings.set_peer("manager.cluster: NAME OF ONE OF ITS CLUSTERS"),
-                AskError::Other(_) => Mend::run_on(address, "systemctl start d7y-manager"),
+                AskError::Other(_) => Fix::run_on(address, "systemctl start d7y-manager"),
             };
             let kept = d7y_manager_client::kept(&config.discovered_file());
-            Some((Check::warning("manager", format!("{address}: {problem}"), mend), kept))
+            Some((Check::warning("manager", format!("{address}: {problem}"), fix), kept))
         }
     }
 }
 
-fn scheduler_to_join(manager: &str) -> Mend {
+fn scheduler_to_join(manager: &str) -> Fix {
     let (line, file) = (format!("manager.address: {manager}"), Path::new("/etc/d7y/scheduler.yaml"));
-    Mend::run_on("the scheduler's host", Mend::set(line, file, "systemctl restart d7y-scheduler"))
+    Fix::run_on("the scheduler's host", Fix::set(line, file, "systemctl restart d7y-scheduler"))
 }

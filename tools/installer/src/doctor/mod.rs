@@ -39,7 +39,7 @@ use d7y_fuse::mounts::IdMappedMounts;
 use serde::Serialize;
 
 pub use args::{Args, DEFAULT_PEER, DEFAULT_SNAPSHOTTER};
-use check::{Check, Mend, State};
+use check::{Check, Fix, State};
 pub use check::{IMAGES_AT_RISK, VERIFIERS};
 pub use disk_speed::slow_disk;
 pub use frozen::WriteProbe;
@@ -89,11 +89,11 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut checks = runtime.block_on(examine(&args, &ThisMachine));
     checks.retain(|check| layout.is_some() || !is_about_containerd(check));
-    let problem = |Check { name, state, detail, mend }| {
+    let problem = |Check { name, state, detail, fix }| {
         Some(Problem {
             name,
             is_failure: state == State::Failed,
-            text: format!("{name}: {detail} (fix: {})", mend?),
+            text: format!("{name}: {detail} (fix: {})", fix?),
         })
     };
     Ok(checks.into_iter().filter_map(problem).collect())
@@ -102,8 +102,8 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
 /// The chart runs the manager, the schedulers and the seeds as pods, which have no units to start.
 fn advise_kubectl(checks: &mut [Check]) {
     for check in checks.iter_mut().filter(|check| is_of_the_cluster(check.name)) {
-        if check.mend.as_ref().is_some_and(|mend| mend.is_remote) {
-            check.mend = Some(Mend::run("kubectl get pods -A -o wide -l app.kubernetes.io/name=d7y"));
+        if check.fix.as_ref().is_some_and(|fix| fix.is_remote) {
+            check.fix = Some(Fix::run("kubectl get pods -A -o wide -l app.kubernetes.io/name=d7y"));
         }
     }
 }
@@ -139,10 +139,10 @@ fn to_tell(found: Option<&IdMappedMounts>) -> UserNamespaces {
 async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     let (settings, mut checks) = Settings::load(&args.peer, &args.snapshotter);
     // The defaults would lead to wrong findings.
-    if checks.iter().any(|check| check.mend == Some(Mend::sudo())) {
+    if checks.iter().any(|check| check.fix == Some(Fix::sudo())) {
         return checks;
     }
-    for invalid in checks.iter_mut().filter(|check| check.mend.is_some()) {
+    for invalid in checks.iter_mut().filter(|check| check.fix.is_some()) {
         invalid.detail.push_str("; the other checks assume the defaults for this file");
     }
     checks.extend(secrets::check(&settings));
@@ -161,17 +161,17 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     checks.extend(daemons::check(&settings).await);
     if args.is_uninstalling {
         // That containerd and the kubelet no longer use d7y is no fault, and `d7y setup` would cancel the uninstall.
-        checks.retain(|check| !(is_about_containerd(check) && check.mend == Some(Mend::run("d7y setup"))));
+        checks.retain(|check| !(is_about_containerd(check) && check.fix == Some(Fix::run("d7y setup"))));
         // The cluster's other daemons may be uninstalled already. That matters only if an image is still incomplete.
         checks.extend(network::check_images(&settings).await);
         checks.push(Check::warning(
             "uninstall",
             installed::UNINSTALLING,
-            Mend::run("journalctl -u d7y-uninstall"),
+            Fix::run("journalctl -u d7y-uninstall"),
         ));
     } else {
         let (identity, secret) = cluster::check(&settings, machine.now()).await;
-        let is_shut_out = [Some(cluster::join_again(&settings)), Some(Mend::sudo())].contains(&secret.mend);
+        let is_shut_out = [Some(cluster::join_again(&settings)), Some(Fix::sudo())].contains(&secret.fix);
         checks.push(secret);
         // The others would cut it off, and be blamed for that.
         if !is_shut_out {
@@ -199,10 +199,10 @@ impl Report {
     fn text(&self) -> String {
         let mut lines = Vec::new();
         let width = self.checks.iter().map(|check| check.name.len()).max().unwrap_or_default();
-        for Check { name, state, detail, mend } in &self.checks {
+        for Check { name, state, detail, fix } in &self.checks {
             lines.push(format!("{state:<8} {name:<width$}  {detail}"));
-            if let Some(mend) = mend {
-                lines.push(format!("{:<8} {:<width$}  -> {mend}", "", ""));
+            if let Some(fix) = fix {
+                lines.push(format!("{:<8} {:<width$}  -> {fix}", "", ""));
             }
         }
         lines.push(format!(

@@ -14,7 +14,7 @@ use d7y_types::registry_host;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::machine::Machine;
 use super::manager;
 use super::settings::Settings;
@@ -70,7 +70,7 @@ fn images_at_risk(peer: &StatusView) -> Option<Check> {
     Some(Check::warning(
         super::IMAGES_AT_RISK,
         detail,
-        Mend::run("d7y status  # lists each image with its cause"),
+        Fix::run("d7y status  # lists each image with its cause"),
     ))
 }
 
@@ -91,7 +91,7 @@ pub(super) fn unshared(UnsharedView { repository, cause }: &UnsharedView, images
     Check::warning(
         "images.shared",
         detail,
-        Mend::run(format!("d7y doctor --registry {registry}  # on the seed")),
+        Fix::run(format!("d7y doctor --registry {registry}  # on the seed")),
     )
 }
 
@@ -109,9 +109,9 @@ fn no_scheduler(settings: &Settings, running: Option<&StatusView>) -> Check {
             NAME,
             "no scheduler found yet, so downloads use the seeds or the registry",
             match settings.peer.manager.is_set() {
-                true => Mend::run("d7y doctor  # again, once a scheduler has registered with the manager"),
+                true => Fix::run("d7y doctor  # again, once a scheduler has registered with the manager"),
                 false if settings.peer.gossip.is_enabled() => {
-                    Mend::run("journalctl -u d7y-peer | grep -E 'gossip|scheduler'")
+                    Fix::run("journalctl -u d7y-peer | grep -E 'gossip|scheduler'")
                 }
                 false => settings.set_peer("scheduler.address: HOST:8002"),
             },
@@ -130,7 +130,7 @@ fn gossip(view: GossipView) -> Check {
     let detail = "the running peer has found no other member, so it shares no downloads; check the hosts and ports in \
                   gossip.join, the firewall for UDP, and the cluster secret";
     let command = "journalctl -u d7y-peer | grep gossip  # here and on a member, which logs datagrams that have another secret";
-    Check::warning(NAME, detail, Mend::run(command))
+    Check::warning(NAME, detail, Fix::run(command))
 }
 
 async fn running_peer(config: &Config) -> Option<StatusView> {
@@ -146,8 +146,7 @@ async fn reach(
     unit: &str,
     (me, component): (&Identity, Component),
 ) -> Check {
-    let (problem, mend) = match timeout(TIMEOUT, me.connect(component, || TcpStream::connect(address))).await
-    {
+    let (problem, fix) = match timeout(TIMEOUT, me.connect(component, || TcpStream::connect(address))).await {
         Ok(Ok(_)) => return Check::ok(name, format!("{address} answers")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => (
             error.to_string(),
@@ -159,5 +158,5 @@ async fn reach(
             (problem, format!("systemctl restart {unit}"))
         }
     };
-    Check::warning(name, format!("{address}: {problem}"), Mend::run_on(address, mend))
+    Check::warning(name, format!("{address}: {problem}"), Fix::run_on(address, fix))
 }

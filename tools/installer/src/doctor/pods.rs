@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::Args;
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::machine::Machine;
 use crate::containerd::{self, CriSettings};
 
@@ -17,7 +17,7 @@ pub async fn check(args: &Args, socket: &Path, machine: &impl Machine) -> Vec<Ch
     let Ok(effective) = containerd::dump(&args.containerd, &args.containerd_config) else {
         return Vec::new();
     };
-    let logs = || Mend::run(format!("journalctl -u {} -u d7y-snapshotter -n 50", args.containerd_unit()));
+    let logs = || Fix::run(format!("journalctl -u {} -u d7y-snapshotter -n 50", args.containerd_unit()));
     let found = match machine.images(socket, &CriSettings::of(&effective)).await {
         Ok(found) if found.has_cri => found,
         Ok(_) => return Vec::new(),
@@ -53,10 +53,10 @@ pub async fn check(args: &Args, socket: &Path, machine: &impl Machine) -> Vec<Ch
     checks
 }
 
-fn repair(args: &Args, socket: &Path) -> Mend {
+fn repair(args: &Args, socket: &Path) -> Fix {
     let (config, program, socket) =
         (args.containerd_config.display(), args.containerd.display(), socket.display());
-    Mend::run(match args.layout {
+    Fix::run(match args.layout {
         Some(_) => "d7y containerd repair".to_owned(),
         None => format!("d7y containerd repair --config {config} --containerd {program} --address {socket}"),
     })

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use d7y_origin::{Origin, OriginError, Place, Pong};
 use tokio::time::timeout;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::network::TIMEOUT;
 use super::settings::Settings;
 
@@ -37,8 +37,8 @@ pub async fn check(settings: &Settings, more: &[String], now: SystemTime) -> Vec
         Ok(origin) => origin,
         Err(error) => {
             let file = settings.peer_file.display();
-            let mend = Mend::run(format!("sudoedit {file} && d7y-peer --config {file} --check-config"));
-            return vec![Check::failed(NAME, error.to_string(), mend)];
+            let fix = Fix::run(format!("sudoedit {file} && d7y-peer --config {file} --check-config"));
+            return vec![Check::failed(NAME, error.to_string(), fix)];
         }
     };
     let configured = config.origin.registries.iter().map(|registry| &registry.host);
@@ -50,8 +50,8 @@ pub async fn check(settings: &Settings, more: &[String], now: SystemTime) -> Vec
     };
     for host in &configured.chain(more).map(bare).collect::<BTreeSet<_>>() {
         if let Err(error) = ask(&origin, host, (&mut asked, began)).await {
-            let mend = Mend::run(format!("curl -v https://{host}/v2/"));
-            checks.push(Check::warning(NAME, format!("{host}: {error}"), mend));
+            let fix = Fix::run(format!("curl -v https://{host}/v2/"));
+            checks.push(Check::warning(NAME, format!("{host}: {error}"), fix));
         }
     }
     let skew = asked.iter().find_map(|asked| clock_skew(asked.pong()?, now + asked.after));
@@ -60,8 +60,8 @@ pub async fn check(settings: &Settings, more: &[String], now: SystemTime) -> Vec
         let directories = &config.origin.certs_directory;
         let directory = std::env::split_paths(directories).next().unwrap_or_default();
         let (directories, directory) = (directories.display(), directory.display());
-        let mend = Mend::run(format!("sudoedit {directory}/REGISTRY/hosts.toml"));
-        checks.push(Check::warning("registry.certs", format!("{directories}: {fault}"), mend));
+        let fix = Fix::run(format!("sudoedit {directory}/REGISTRY/hosts.toml"));
+        checks.push(Check::warning("registry.certs", format!("{directories}: {fault}"), fix));
     }
     if checks.is_empty() {
         return vec![Check::ok(NAME, "not checked; to check a registry and the clock, add --registry HOST")];
@@ -119,7 +119,7 @@ impl Asked {
 
 fn registry(settings: &Settings, asked: Asked) -> Check {
     let Asked { place: Place { name, url, way, .. }, answer, .. } = asked;
-    let look = Mend::run(format!("curl -v {url}"));
+    let look = Fix::run(format!("curl -v {url}"));
     match answer {
         Some(Ok(pong)) if pong.is_registry() => Check::ok(NAME, format!("{name} answers ({url}; {way})")),
         Some(Ok(Pong { status, .. })) => Check::warning(
@@ -144,16 +144,16 @@ fn clock_skew(pong: &Pong, ours: SystemTime) -> Option<Duration> {
 
 fn clock(skew: Option<Duration>) -> Check {
     const NAME: &str = "clock";
-    let mend = Mend::run("timedatectl set-ntp true; timedatectl timesync-status");
+    let fix = Fix::run("timedatectl set-ntp true; timedatectl timesync-status");
     let Some(skew) = skew else {
-        return Check::warning(NAME, "not checked, because no registry answered with its time", mend);
+        return Check::warning(NAME, "not checked, because no registry answered with its time", fix);
     };
     let detail = format!("differs from the registry's by {} s", skew.as_secs());
     match skew {
         skew if skew >= CLOCK_FAILED => {
-            Check::failed(NAME, format!("{detail}: certificates and tokens are refused"), mend)
+            Check::failed(NAME, format!("{detail}: certificates and tokens are refused"), fix)
         }
-        skew if skew >= CLOCK_WARNING => Check::warning(NAME, detail, mend),
+        skew if skew >= CLOCK_WARNING => Check::warning(NAME, detail, fix),
         _ => Check::ok(NAME, detail),
     }
 }

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow, ensure};
 use d7y_chassis::config::Secret;
 use serde_json::{Value, json};
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::settings::Settings;
 
 /// The manager's keys that hold a secret. `d7y` does not link the manager, so a test compares them with its configuration.
@@ -48,7 +48,7 @@ pub fn check(settings: &Settings) -> Vec<Check> {
 
 fn warning(path: &Path, fix: String) -> Check {
     let detail = format!("{} holds a secret, and every user of this host can read it", path.display());
-    Check::warning("config.secrets", detail, Mend::run(fix))
+    Check::warning("config.secrets", detail, Fix::run(fix))
 }
 
 /// The manager's configuration file if it holds a secret, and the secret files that it names.

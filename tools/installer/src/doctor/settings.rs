@@ -5,7 +5,7 @@ use d7y_chassis::{DaemonConfig, DaemonName};
 use d7y_peer::Role;
 
 use super::args::DEFAULT_SNAPSHOTTER;
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 
 /// What the daemons of this node are told, and in which files.
 pub struct Settings {
@@ -35,7 +35,7 @@ impl Settings {
     /// The same for a command that cannot go on with a faulty file.
     pub fn sound(peer: &Path, snapshotter: &Path) -> anyhow::Result<Self> {
         let (settings, checks) = Self::load(peer, snapshotter);
-        match checks.iter().find(|check| check.mend.is_some()) {
+        match checks.iter().find(|check| check.fix.is_some()) {
             Some(check) => anyhow::bail!("{}", check.detail),
             None => Ok(settings),
         }
@@ -47,12 +47,12 @@ impl Settings {
     }
 
     /// A key of the peer's that takes a restart.
-    pub fn set_peer(&self, line: impl Into<String>) -> Mend {
-        Mend::set(line.into(), &self.peer_file, "systemctl restart d7y-peer")
+    pub fn set_peer(&self, line: impl Into<String>) -> Fix {
+        Fix::set(line.into(), &self.peer_file, "systemctl restart d7y-peer")
     }
 
-    pub fn set_snapshotter(&self, line: impl Into<String>) -> Mend {
-        Mend::set(line.into(), &self.snapshotter_file, "systemctl restart d7y-snapshotter")
+    pub fn set_snapshotter(&self, line: impl Into<String>) -> Fix {
+        Fix::set(line.into(), &self.snapshotter_file, "systemctl restart d7y-snapshotter")
     }
 }
 
@@ -89,11 +89,11 @@ fn load<C: DaemonConfig>(check: &'static str, name: DaemonName, path: &Path, che
         }
         Err(error) => {
             let name = name.as_str();
-            let mend = match is_forbidden(path) {
-                true => Mend::sudo(),
-                false => Mend::run(format!("sudoedit {shown} && {name} --config {shown} --check-config")),
+            let fix = match is_forbidden(path) {
+                true => Fix::sudo(),
+                false => Fix::run(format!("sudoedit {shown} && {name} --config {shown} --check-config")),
             };
-            checks.push(Check::failed(check, format!("{error:#}"), mend));
+            checks.push(Check::failed(check, format!("{error:#}"), fix));
             C::default()
         }
     }

@@ -7,7 +7,7 @@ use d7y_chassis::ByteSize;
 use d7y_command::table::amount;
 use d7y_store::{RESERVE_BYTES, StoreError};
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::frozen::WriteProbe;
 use super::machine::Machine;
 use super::settings::Settings;
@@ -27,7 +27,7 @@ pub fn check(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
     checks.extend(machine.space(store).map(|space| limit(settings, space.size_bytes)));
     if settings.mounts() {
         let snapshots = existing(&settings.snapshotter.root_directory);
-        checks.push(room("disk.snapshots", snapshots, machine, Mend::run("crictl rmi --prune")));
+        checks.push(room("disk.snapshots", snapshots, machine, Fix::run("crictl rmi --prune")));
     }
     checks
 }
@@ -37,20 +37,20 @@ pub async fn frozen(settings: &Settings) -> Option<Check> {
     let snapshots = settings.mounts().then_some(&settings.snapshotter.root_directory);
     for directory in std::iter::once(&settings.peer.store.directory).chain(snapshots) {
         if let Some(problem) = WriteProbe::default().problem(directory).await {
-            let mend = format!(
+            let fix = format!(
                 "fsfreeze --unfreeze {} || dmesg | tail  # unless a backup is still running",
                 mount_point(existing(directory))
             );
             let detail = format!("{problem}; the remaining checks were skipped");
-            return Some(Check::failed("disk.frozen", detail, Mend::run(mend)));
+            return Some(Check::failed("disk.frozen", detail, Fix::run(fix)));
         }
     }
     None
 }
 
 /// The advice for a full disk. The cache gives way by itself, so a lower `store.limit` would free nothing.
-pub fn free_space(directory: &Path) -> Mend {
-    Mend::run(format!(
+pub fn free_space(directory: &Path) -> Fix {
+    Fix::run(format!(
         "du -xh -d 3 {} | sort -h | tail  # then delete what is not needed, or enlarge the disk",
         mount_point(existing(directory))
     ))
@@ -85,12 +85,12 @@ pub fn beside(settings: &Settings, machine: &impl Machine, containerd: &Path) ->
         containerd.display(),
         directories.join(" and ")
     );
-    let mend = format!(
+    let fix = format!(
         "set {}; d7y setup; reboot  # with the chart, set {} instead, and reboot",
         lines.join(" and "),
         values.join(",")
     );
-    (!directories.is_empty()).then(|| Check::warning("disk.containerd", detail, Mend::run(mend)))
+    (!directories.is_empty()).then(|| Check::warning("disk.containerd", detail, Fix::run(fix)))
 }
 
 /// The directory, or the one that it will be made in.
@@ -107,11 +107,10 @@ fn layout(directory: &Path) -> Check {
         Err(error) => error,
     };
     if matches!(&error, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied) {
-        return Check::warning(NAME, format!("not checked: only root can read {shown}"), Mend::sudo());
+        return Check::warning(NAME, format!("not checked: only root can read {shown}"), Fix::sudo());
     }
-    let mend =
-        Mend::run(format!("systemctl stop d7y-peer; mv {shown} {shown}.old; systemctl start d7y-peer"));
-    Check::failed(NAME, format!("{:#}", anyhow::Error::from(error)), mend)
+    let fix = Fix::run(format!("systemctl stop d7y-peer; mv {shown} {shown}.old; systemctl start d7y-peer"));
+    Check::failed(NAME, format!("{:#}", anyhow::Error::from(error)), fix)
 }
 
 /// Tried, as the peer will: the mode says nothing of a disk that has become read-only.
@@ -126,31 +125,31 @@ fn writable(settings: &Settings, machine: &impl Machine) -> Check {
     let detail = format!("{shown}: {error}");
     let lacks_inodes = machine.space(nearest).is_ok_and(|space| space.inodes > 0 && space.inodes_free == 0);
     match error.kind() {
-        io::ErrorKind::PermissionDenied => Check::warning(NAME, detail, Mend::sudo()),
+        io::ErrorKind::PermissionDenied => Check::warning(NAME, detail, Fix::sudo()),
         io::ErrorKind::ReadOnlyFilesystem => {
-            let mend = format!("mount -o remount,rw {}", mount_point(nearest));
-            Check::failed(NAME, detail, Mend::run(mend))
+            let fix = format!("mount -o remount,rw {}", mount_point(nearest));
+            Check::failed(NAME, detail, Fix::run(fix))
         }
         io::ErrorKind::StorageFull if lacks_inodes => {
             let largest = format!("du -x --inodes -d 3 {} | sort -n | tail", mount_point(nearest));
-            let mend = Mend::run(format!("{largest}  # then delete what is not needed"));
-            Check::failed(NAME, format!("{shown}: its disk has no free inodes"), mend)
+            let fix = Fix::run(format!("{largest}  # then delete what is not needed"));
+            Check::failed(NAME, format!("{shown}: its disk has no free inodes"), fix)
         }
         io::ErrorKind::StorageFull => Check::failed(NAME, detail, free_space(nearest)),
         _ => {
-            let mend = settings.set_peer("store.directory: DIRECTORY THAT THE PEER CAN WRITE IN");
-            Check::failed(NAME, detail, mend)
+            let fix = settings.set_peer("store.directory: DIRECTORY THAT THE PEER CAN WRITE IN");
+            Check::failed(NAME, detail, fix)
         }
     }
 }
 
-fn room(name: &'static str, existing: &Path, machine: &impl Machine, more: Mend) -> Check {
+fn room(name: &'static str, existing: &Path, machine: &impl Machine, more: Fix) -> Check {
     let shown = existing.display();
     let space = match machine.space(existing) {
         Ok(space) => space,
         Err(error) => {
-            let mend = Mend::run(format!("findmnt -T {shown}; dmesg | tail"));
-            return Check::failed(name, format!("{shown}: {error}"), mend);
+            let fix = Fix::run(format!("findmnt -T {shown}; dmesg | tail"));
+            return Check::failed(name, format!("{shown}: {error}"), fix);
         }
     };
     let detail = format!("{} free at {shown}", amount(space.free_bytes));
@@ -164,7 +163,7 @@ fn room(name: &'static str, existing: &Path, machine: &impl Machine, more: Mend)
         && space.inodes_free.saturating_mul(100) < space.inodes.saturating_mul(LITTLE_INODES_PERCENT)
     {
         let detail = format!("{} inodes free at {shown}", space.inodes_free);
-        return Check::warning(name, detail, Mend::run("crictl rmi --prune"));
+        return Check::warning(name, detail, Fix::run("crictl rmi --prune"));
     }
     Check::ok(name, detail)
 }
@@ -187,6 +186,6 @@ fn limit(settings: &Settings, size_bytes: u64) -> Check {
         0 => ByteSize::mib((half_bytes >> 20).max(1)),
         gib => ByteSize::gib(gib),
     };
-    let mend = Mend::set(format!("store.limit: {half}"), &settings.peer_file, "systemctl reload d7y-peer");
-    Check::warning(NAME, detail, mend)
+    let fix = Fix::set(format!("store.limit: {half}"), &settings.peer_file, "systemctl reload d7y-peer");
+    Check::warning(NAME, detail, fix)
 }

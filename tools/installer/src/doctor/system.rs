@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use crate::containerd::release_field;
 
 pub const RELEASE_FILE: &str = "/etc/os-release";
@@ -10,14 +10,14 @@ pub const KERNEL_FILE: &str = "/proc/sys/kernel/osrelease";
 pub const SELINUX_FILE: &str = "/sys/fs/selinux/enforce";
 
 /// How to get a kernel that mounts EROFS from files safely. `release` is the text of [`RELEASE_FILE`].
-pub fn newer_kernel(release: &str, snapshotter_file: &Path) -> Mend {
+pub fn newer_kernel(release: &str, snapshotter_file: &Path) -> Fix {
     const NEEDED: &str = "6.12.80, 6.18.21, 7.0 or a later update, with CONFIG_EROFS_FS_BACKED_BY_FILE";
     match release_field(release, "ID") {
-        Some("debian") => Mend::run(format!(
+        Some("debian") => Fix::run(format!(
             "apt-get install linux-image-$(dpkg --print-architecture)  # {NEEDED}; on Debian 12 from bookworm-backports"
         )),
         // Managed nodes get their kernel with their image.
-        _ => Mend::set(
+        _ => Fix::set(
             "driver: auto",
             snapshotter_file,
             format!("d7y setup  # to use FUSE; for EROFS, use a node image or kernel with Linux {NEEDED}"),
@@ -26,8 +26,8 @@ pub fn newer_kernel(release: &str, snapshotter_file: &Path) -> Mend {
 }
 
 /// How to get the running kernel's erofs module.
-pub fn erofs_module(release: &str) -> Mend {
-    Mend::run(match release_field(release, "ID") {
+pub fn erofs_module(release: &str) -> Fix {
+    Fix::run(match release_field(release, "ID") {
         Some("ubuntu") => "apt-get install linux-modules-extra-$(uname -r) && d7y doctor",
         _ => {
             "modprobe erofs  # if it is missing, install the kernel's extra modules, or set `driver: auto` to use FUSE"
@@ -55,7 +55,7 @@ pub fn selinux(mode: &str) -> Option<Check> {
         Check::warning(
             "kernel.selinux",
             "SELinux is enforcing and d7y has no SELinux policy; a policy that confines containerd, such as Debian's, denies it d7y's socket and layers",
-            Mend::run("ausearch -m avc -ts recent  # lists denials; if they name d7y's files, make containerd's domain permissive or use d7y as a registry mirror"),
+            Fix::run("ausearch -m avc -ts recent  # lists denials; if they name d7y's files, make containerd's domain permissive or use d7y as a registry mirror"),
         )
     })
 }

@@ -424,7 +424,7 @@ const DAEMONS: &[Row] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_bad_state_is_named_with_what_mends_it() {
+async fn each_bad_state_is_named_with_what_fixes_it() {
     let site = Site::start().await;
     let well = Row { what: "nothing", broken: |_, _| {}, bad: &[] };
     let tables = [
@@ -465,11 +465,11 @@ impl Row {
         (self.broken)(&mut node, site);
         let report = node.examine().await;
         let bad = report.checks.iter().filter(|check| check.state != State::Ok);
-        let remedy = |check: &Check| check.mend.as_ref().map(ToString::to_string).unwrap_or_default();
+        let remedy = |check: &Check| check.fix.as_ref().map(ToString::to_string).unwrap_or_default();
         let found = bad.map(|check| (check.name, check.state, remedy(check))).collect();
         let at = node.directory.path().display();
-        let fill = |mend: &str| mend.replace("DIR/", &format!("{at}/")).replace("DIR ", &format!("{at} "));
-        let expected = self.bad.iter().map(|(name, state, mend)| (*name, *state, fill(mend))).collect();
+        let fill = |fix: &str| fix.replace("DIR/", &format!("{at}/")).replace("DIR ", &format!("{at} "));
+        let expected = self.bad.iter().map(|(name, state, fix)| (*name, *state, fill(fix))).collect();
         (report, found, expected)
     }
 }

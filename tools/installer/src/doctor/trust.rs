@@ -4,7 +4,7 @@ use d7y_identity::{Identity, PublicKey};
 use d7y_peer::Role;
 use d7y_peer::status::StatusView;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::settings::Settings;
 
 const NAME: &str = "index.trust";
@@ -31,16 +31,16 @@ pub fn check(settings: &Settings, identity: &Identity, running: Option<&StatusVi
         None if known.is_empty() && !has_key && !config.cluster.authority.as_os_str().is_empty() => {
             let detail = "no signing key is trusted, so this node rejects other peers' indexes and indexes each layer \
              itself (each seed logs its key at startup: journalctl -u d7y-peer | grep public_key)";
-            let mend = settings.set_peer("indexTrust.publicKeys: [KEY OF EACH SEED]");
-            Some(Check::warning(NAME, detail, mend))
+            let fix = settings.set_peer("indexTrust.publicKeys: [KEY OF EACH SEED]");
+            Some(Check::warning(NAME, detail, fix))
         }
         None if known.is_empty() && !has_key => {
             let secret = config.cluster.secret_file.display();
-            let mend = format!(
+            let fix = format!(
                 "d7y cluster init --file {secret}  # on the first host; then copy the files that it lists to the other hosts"
             );
             let detail = "no signing key is trusted, so this node rejects other peers' indexes and indexes each layer itself";
-            Some(Check::warning(NAME, detail, Mend::run(mend)))
+            Some(Check::warning(NAME, detail, Fix::run(fix)))
         }
         None => Some(Check::ok(NAME, "this node knows the public keys with which seeds sign layer indexes")),
     }
@@ -54,16 +54,16 @@ fn untrusted(settings: &Settings, known: &[String], running: Option<&StatusView>
     let (address, key) = (&seed.address, &seed.public_key);
     if is_known(key) {
         let detail = format!("{key} is trusted now, but the running peer was started without it");
-        return Some(Check::warning(NAME, detail, Mend::run(RESTART)));
+        return Some(Check::warning(NAME, detail, Fix::run(RESTART)));
     }
     let detail = format!(
         "{address} signs indexes with {key}, which this node does not trust, so it indexes each layer itself; if the \
          seed cannot have the cluster's key, list its key under indexTrust.publicKeys"
     );
-    Some(Check::warning(NAME, detail, Mend::run_on(address, fetch_key(settings))))
+    Some(Check::warning(NAME, detail, Fix::run_on(address, fetch_key(settings))))
 }
 
-fn fetch_key(settings: &Settings) -> Mend {
+fn fetch_key(settings: &Settings) -> Fix {
     let file = settings.peer.index_trust.signing_key_file.display();
-    Mend::run(format!("scp -p FIRST-HOST:{file} {file} && {RESTART}  # where `d7y cluster init` was run"))
+    Fix::run(format!("scp -p FIRST-HOST:{file} {file} && {RESTART}  # where `d7y cluster init` was run"))
 }

@@ -76,10 +76,10 @@ impl Downloader {
         let signed = self.request_index(from, layer.reference(), KeyKind::MiddleAndEnd).await?;
         let room = self.decoding.room_for(&signed).await;
         let (this, layer) = (self.context.reads.clone(), layer.clone());
-        let mend = move || {
+        let repair = move || {
             this.trust.open(layer.reference(), &signed, &room).map_err(internal)?;
-            this.store.mend_index(&layer, &signed).map_err(internal)
+            this.store.repair_index(&layer, &signed).map_err(internal)
         };
-        tokio::task::spawn_blocking(mend).await.map_err(internal)?
+        tokio::task::spawn_blocking(repair).await.map_err(internal)?
     }
 }

@@ -36,12 +36,12 @@ impl Tree {
         let item = items.iter().find(|item| refused(Value::Array(vec![item.value.value()])))?;
         let Self::Map(entries) = &item.value else { return Some(item.referenced) };
         let Value::Object(whole) = item.value.value() else { return None };
-        let mended_without = |key: &str| {
+        let repaired_without = |key: &str| {
             let mut rest = whole.clone();
             rest.remove(key);
             !refused(Value::Array(vec![Value::Object(rest)]))
         };
-        let key = entries.iter().find(|(key, _)| mended_without(&key.value)).map(|(key, _)| key.referenced);
+        let key = entries.iter().find(|(key, _)| repaired_without(&key.value)).map(|(key, _)| key.referenced);
         Some(key.unwrap_or(item.referenced))
     }
 }

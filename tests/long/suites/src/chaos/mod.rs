@@ -218,7 +218,7 @@ impl Chaos<'_> {
         self.site.strike(fault, victim, &mut self.dice)?;
         std::thread::sleep(self.dice.pause(fault.longest()));
         let began = Instant::now();
-        self.site.mend(self.lab, fault, victim)?;
+        self.site.repair(self.lab, fault, victim)?;
         let process = victim.process;
         if let Err(error) = self.converge(began + plan.converge, number) {
             let what = format!("{process} was {fault}, {:?} after that: {error:#}", plan.converge);

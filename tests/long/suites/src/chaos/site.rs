@@ -178,7 +178,7 @@ impl Site {
         self.cluster.manager.as_ref().context("the cluster has a manager")
     }
 
-    /// Has something befall a process, until [`Site::mend`].
+    /// Has something befall a process, until [`Site::repair`].
     ///
     /// # Errors
     /// It cannot, or the process had ended before.
@@ -205,7 +205,7 @@ impl Site {
     ///
     /// # Errors
     /// It does not come up.
-    pub fn mend(&mut self, lab: &Lab, fault: Fault, victim: Victim) -> Result<()> {
+    pub fn repair(&mut self, lab: &Lab, fault: Fault, victim: Victim) -> Result<()> {
         match fault {
             Fault::Kill => victim.process.restart(lab, &mut self.cluster, &mut self.nodes[victim.node]),
             Fault::Stop => self.daemon(victim).map_or(Ok(()), |daemon| daemon.signal(Signal::SIGCONT)),

@@ -11,7 +11,7 @@ use toml_edit::Item;
 
 use crate::containerd::Document;
 use crate::disk::entries;
-use crate::doctor::check::Mend;
+use crate::doctor::check::Fix;
 use crate::doctor::machine::Machine;
 
 /// The CRI plugins of containerd 1.x and 2.x that list runtimes.
@@ -108,8 +108,8 @@ impl fmt::Display for Shim {
 
 impl KataConfig {
     /// The error says why the configuration is unknown.
-    pub fn read(runtime: &Runtime, shim: Shim) -> Result<Self, (String, Mend)> {
-        let search = Mend::run(format!("find {} -name 'configuration*.toml'", CONFIG_DIRECTORIES.join(" ")));
+    pub fn read(runtime: &Runtime, shim: Shim) -> Result<Self, (String, Fix)> {
+        let search = Fix::run(format!("find {} -name 'configuration*.toml'", CONFIG_DIRECTORIES.join(" ")));
         let name = if shim.is_rust { "runtime-rs/configuration.toml" } else { "configuration.toml" };
         let mut defaults = CONFIG_DIRECTORIES.iter().map(|directory| Path::new(directory).join(name));
         let main = runtime.config.clone().or_else(|| defaults.find(|path| path.is_file()));
@@ -124,12 +124,12 @@ impl KataConfig {
             Ok(Ok(document)) => Ok((path, document)),
             Ok(Err(error)) => {
                 let (path, why) = (path.display(), error.message().trim().replace('\n', ", "));
-                Err((format!("{path} is not valid TOML: {why}"), Mend::run(format!("sudoedit {path}"))))
+                Err((format!("{path} is not valid TOML: {why}"), Fix::run(format!("sudoedit {path}"))))
             }
             Err(error) => {
-                let mend =
-                    if error.kind() == ErrorKind::PermissionDenied { Mend::sudo() } else { search.clone() };
-                Err((format!("cannot read {}: {error}", path.display()), mend))
+                let fix =
+                    if error.kind() == ErrorKind::PermissionDenied { Fix::sudo() } else { search.clone() };
+                Err((format!("cannot read {}: {error}", path.display()), fix))
             }
         };
         std::iter::once(main).chain(drop_ins).map(parse).collect::<Result<Vec<_>, _>>().map(Self)

@@ -8,7 +8,7 @@ use d7y_fuse::mounts::FileBackedErofs;
 use d7y_snapshotter::config::Rootfs;
 use toml_edit::Item;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Fix};
 use super::machine::Machine;
 use super::scratch::Scratch;
 use super::settings::Settings;
@@ -45,7 +45,7 @@ pub fn check(containerd: &Document, settings: &Settings, machine: &impl Machine)
     if formats && machine.find_program("mkfs.ext4").is_none() {
         let detail =
             "mkfs.ext4 is missing, so containers with `rootfs: disk` get no writable disk and do not start";
-        checks.push(Check::failed(MKFS, detail, Mend::run("apt-get install e2fsprogs")));
+        checks.push(Check::failed(MKFS, detail, Fix::run("apt-get install e2fsprogs")));
     }
     checks
 }
@@ -65,9 +65,9 @@ fn examine(runtime: &Runtime, settings: &Settings, machine: &impl Machine) -> Ve
     checks.extend(host_mount(runtime, settings, machine));
     let config = match KataConfig::read(runtime, shim) {
         Ok(config) => config,
-        Err((cause, mend)) => {
+        Err((cause, fix)) => {
             let detail = format!("the settings of {name} were not checked: {cause}");
-            checks.push(Check::warning(CONFIG, detail, mend));
+            checks.push(Check::warning(CONFIG, detail, fix));
             return checks;
         }
     };
@@ -88,12 +88,12 @@ fn without_shim(Runtime { name, rootfs, shim, has_entry, .. }: &Runtime) -> Chec
         let detail = format!(
             "vm.runtimes lists {name}, but containerd has no runtime with that runtime_type; correct or remove the entry"
         );
-        return Check::warning(RUNTIME, detail, Mend::run("containerd config dump | grep runtime_type"));
+        return Check::warning(RUNTIME, detail, Fix::run("containerd config dump | grep runtime_type"));
     }
     let program = shim.as_ref().map_or_else(|| installed::shim_name(name), |path| path.display().to_string());
     let detail =
         format!("{name} gets `rootfs: {rootfs}`, but its shim {program} is missing or reports no version");
-    Check::warning(RUNTIME, detail, Mend::run(format!("{program} --version")))
+    Check::warning(RUNTIME, detail, Fix::run(format!("{program} --version")))
 }
 
 /// Whether the shim accepts the configured form.
@@ -112,8 +112,8 @@ fn form(Runtime { name, rootfs, .. }: &Runtime, shim: Shim, settings: &Settings)
             Check::ok(RUNTIME, format!("{detail}; it also accepts `{best}` (docs/how-to/kata.md)"))
         }
         _ => {
-            let mend = set_form(name, best, settings);
-            Check::failed(RUNTIME, format!("{detail}, which {}", requirement(*rootfs, shim)), mend)
+            let fix = set_form(name, best, settings);
+            Check::failed(RUNTIME, format!("{detail}, which {}", requirement(*rootfs, shim)), fix)
         }
     }
 }
@@ -155,7 +155,7 @@ fn host_mount(
 }
 
 /// The line replaces all of `vm.runtimes`, so it repeats the other entries.
-fn set_form(name: &str, rootfs: Rootfs, settings: &Settings) -> Mend {
+fn set_form(name: &str, rootfs: Rootfs, settings: &Settings) -> Fix {
     let entries = settings.snapshotter.vm.runtimes.iter().map(|listed| {
         let rootfs = if listed.name == name { rootfs } else { listed.rootfs };
         format!("{{name: {}, rootfs: {rootfs}}}", listed.name)
@@ -170,8 +170,8 @@ fn firecracker(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> O
             "{name} gets `rootfs: share`, but Firecracker has no virtio-fs; use another snapshotter, or try a disk form (untested)"
         );
         let entry = format!("containerd's entry for {name}");
-        let mend = Mend::set("snapshotter = \"devmapper\"", Path::new(&entry), "systemctl restart containerd");
-        Check::warning(VIRTIO_FS, detail, mend)
+        let fix = Fix::set("snapshotter = \"devmapper\"", Path::new(&entry), "systemctl restart containerd");
+        Check::warning(VIRTIO_FS, detail, fix)
     })
 }
 
@@ -190,7 +190,7 @@ fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Opt
         (Rootfs::Share, "virtio-fs") => return virtiofsd_arguments(name, config),
         _ => return None,
     };
-    Some(Check::warning(VIRTIO_FS, detail, Mend::set("shared_fs = \"virtio-fs\"", file, APPLY)))
+    Some(Check::warning(VIRTIO_FS, detail, Fix::set("shared_fs = \"virtio-fs\"", file, APPLY)))
 }
 
 fn virtiofsd_arguments(name: &str, config: &KataConfig) -> Option<Check> {
@@ -216,8 +216,8 @@ fn virtiofsd_arguments(name: &str, config: &KataConfig) -> Option<Check> {
         problems.push("hides extended attributes, including file capabilities");
     }
     let detail = format!("the virtiofsd of {name} {}", problems.join(", and "));
-    let mend = Mend::set(format!("virtio_fs_extra_args = {args:?}"), file, APPLY);
-    (!problems.is_empty()).then(|| Check::warning(VIRTIO_FS, detail, mend))
+    let fix = Fix::set(format!("virtio_fs_extra_args = {args:?}"), file, APPLY);
+    (!problems.is_empty()).then(|| Check::warning(VIRTIO_FS, detail, fix))
 }
 
 /// runtime-rs has the key in `[agent.kata]`, and the Go runtime in `[runtime]`.
@@ -228,8 +228,8 @@ fn timeout(name: &str, config: &KataConfig, settings: &Settings) -> Option<Check
     let detail = format!(
         "{name} gives up creating a container after {seconds} s, but a read may wait {deadline} s (readDeadline)"
     );
-    let mend = Mend::set(format!("create_container_timeout = {}", deadline + TIMEOUT_MARGIN), file, APPLY);
+    let fix = Fix::set(format!("create_container_timeout = {}", deadline + TIMEOUT_MARGIN), file, APPLY);
     u64::try_from(seconds)
         .is_ok_and(|seconds| seconds <= deadline)
-        .then(|| Check::warning(TIMEOUT, detail, mend))
+        .then(|| Check::warning(TIMEOUT, detail, fix))
 }

@@ -7,7 +7,7 @@ use d7y_peer::status::UnsharedView;
 use super::machine::FakeMachine;
 use super::{Row, old_kernel};
 use crate::doctor::check::State::{Failed, Warning};
-use crate::doctor::check::{Check, Mend};
+use crate::doctor::check::{Check, Fix};
 use crate::doctor::settings::Settings;
 use crate::doctor::{advise_kubectl, network, storage};
 
@@ -49,8 +49,7 @@ fn data_on_the_system_disk_is_named_if_containerd_has_its_own() {
     let (settings, _) = Settings::load(Path::new("/none/peer.yaml"), Path::new("/none/snapshotter.yaml"));
     let advice = |disks: &[&str]| {
         let machine = FakeMachine { disks: disks.iter().map(PathBuf::from).collect(), ..FakeMachine::well() };
-        storage::beside(&settings, &machine, Path::new("/none/c"))
-            .map(|check| check.mend.unwrap().to_string())
+        storage::beside(&settings, &machine, Path::new("/none/c")).map(|check| check.fix.unwrap().to_string())
     };
     assert_eq!((advice(&[]), advice(&["/none/c", "/var/lib/d7y"])), (None, None));
     let values =
@@ -73,20 +72,20 @@ fn unshared_repositories_keep_their_port() {
     ] {
         let check = network::unshared(&view, &["sha256:00".into(), image.into()]);
         assert!(check.detail.starts_with(&format!("{registry}/team/app is")), "{}", check.detail);
-        assert!(check.mend.unwrap().to_string().contains(&format!("--registry {registry} ")));
+        assert!(check.fix.unwrap().to_string().contains(&format!("--registry {registry} ")));
     }
 }
 
 #[test]
 fn daemons_in_pods_are_not_started_with_systemctl() {
     let mut checks = [
-        Check::warning("manager", "", Mend::run_on("10.96.0.7:65003", "systemctl start d7y-manager")),
-        Check::warning("cluster.secret", "", Mend::run_on("10.96.0.7:65003", "systemctl start d7y-manager")),
-        Check::failed("peer.socket", "", Mend::run("systemctl start d7y-peer")),
+        Check::warning("manager", "", Fix::run_on("10.96.0.7:65003", "systemctl start d7y-manager")),
+        Check::warning("cluster.secret", "", Fix::run_on("10.96.0.7:65003", "systemctl start d7y-manager")),
+        Check::failed("peer.socket", "", Fix::run("systemctl start d7y-peer")),
     ];
     advise_kubectl(&mut checks);
     assert_eq!(
-        checks.map(|check| check.mend.unwrap().to_string().starts_with("kubectl")),
+        checks.map(|check| check.fix.unwrap().to_string().starts_with("kubectl")),
         [true, true, false]
     );
 }
