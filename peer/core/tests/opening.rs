@@ -316,7 +316,7 @@ fn who_is_named_is_asked_first_and_who_named_it_after_that() {
 
 /// When the seed gave up, each node asked the same registry: eight times the layer with eight nodes.
 #[test]
-fn a_seed_rides_out_a_registry_that_is_sick() {
+fn a_seed_rides_out_a_registry_that_is_unhealthy() {
     play(
         "503 for ten seconds, beyond what retries cover",
         "seed

@@ -24,7 +24,7 @@ mod holders;
 mod peers;
 mod quarantine;
 mod scheduler;
-mod sickness;
+mod seed_health;
 mod slot;
 mod task;
 mod topology;
@@ -73,14 +73,14 @@ pub const PASSED_OVER_FIRST: Duration = Duration::from_secs(1);
 /// How long failures add up: a peer that has not failed for as long has never failed.
 pub const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// The time for which a seed that two peers got nothing from is passed over for new leases: twice as long each further time, up
-/// to [`SICK_MOST`]. A rollout's images come within it, and a seed that was blamed wrongly only leaves its share to the others.
-pub const SICK_FIRST: Duration = Duration::from_secs(60);
+/// to [`UNHEALTHY_MOST`]. A rollout's images come within it, and a seed that was blamed wrongly only leaves its share to the others.
+pub const UNHEALTHY_FIRST: Duration = Duration::from_secs(60);
 /// The longest such time: only a lease shows that a seed is well again.
-pub const SICK_MOST: Duration = Duration::from_secs(480);
+pub const UNHEALTHY_MOST: Duration = Duration::from_secs(480);
 /// A seed that has not been sick for this long has never been.
-pub const SICK_MEMORY: Duration = Duration::from_secs(600);
+pub const UNHEALTHY_MEMORY: Duration = Duration::from_secs(600);
 /// Seeds of which complaints are remembered; far more than a cluster has.
-pub const MAX_SICK_SEEDS: usize = 1024;
+pub const MAX_UNHEALTHY_SEEDS: usize = 1024;
 /// A liar's first time in quarantine; twice as long each further time, up to [`QUARANTINE_MOST`]. It may be a disk that has rotted,
 /// and is being mended.
 pub const QUARANTINE_FIRST: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 use crate::MAX_PEERS;
 use crate::event::PeerInfo;
 use crate::quarantine::{Claim, Quarantine, answers_for};
-use crate::sickness::Sickness;
+use crate::seed_health::SeedHealth;
 pub(crate) use crate::slot::Slot;
 use crate::topology::Topology;
 
@@ -35,7 +35,7 @@ pub(crate) struct Peers {
     free: Vec<u32>,
     seeds: BTreeSet<Slot>,
     /// Both outlive sessions.
-    pub sickness: Sickness,
+    pub seed_health: SeedHealth,
     pub quarantine: Quarantine,
     /// The connected peers that it holds.
     pub quarantined: BTreeSet<Slot>,

@@ -11,7 +11,7 @@ use crate::event::{Action, Event, Grievance, HoldState, PeerInfo, Refusal};
 use crate::handover::Offer;
 use crate::peers::{Peers, Slot};
 use crate::quarantine::Claim;
-use crate::sickness::Witness;
+use crate::seed_health::Witness;
 use crate::task::{Moment, Task};
 use crate::traces::Traces;
 use crate::{MAX_OPEN_PER_PEER, MAX_PUSHES_PER_TICK, MAX_TASKS, MAX_TASKS_PER_PEER};

@@ -309,10 +309,11 @@ impl Task {
         let is_able = |slot: &Slot| {
             *slot != offer.from && peers.get(*slot).is_some() && self.is_able(*slot, peers, now)
         };
-        let is_sick =
-            |slot: &Slot| peers.get(*slot).is_some_and(|peer| peers.sickness.is_sick(&peer.info.id, now));
+        let is_unhealthy = |slot: &Slot| {
+            peers.get(*slot).is_some_and(|peer| peers.seed_health.is_unhealthy(&peer.info.id, now))
+        };
         let is_node = |slot: &Slot| peers.get(*slot).is_some_and(|peer| peer.info.role == Role::Node);
-        let seed = first_seed(task, peers, |slot| is_able(slot) && !is_sick(slot));
+        let seed = first_seed(task, peers, |slot| is_able(slot) && !is_unhealthy(slot));
         let node = || self.first_opener(|slot| is_able(slot) && is_node(slot));
         let Some(next) = Handover::after(self.handover, offer, seed, node, is_able) else { return };
         self.place(offer.from, None, peers);
@@ -342,10 +343,10 @@ impl Task {
 
     /// True of a sick seed that has not begun this task, unless no other seed is well and able: a node's index is of use to fewer.
     fn leaves_it_to_others(&self, slot: Slot, peers: &Peers, now: Duration) -> bool {
-        let is_sick = |peer: &Peer| peers.sickness.is_sick(&peer.info.id, now);
-        peers.get(slot).is_some_and(is_sick)
+        let is_unhealthy = |peer: &Peer| peers.seed_health.is_unhealthy(&peer.info.id, now);
+        peers.get(slot).is_some_and(is_unhealthy)
             && self.holders.class(slot).is_none()
-            && peers.seeds().any(|(other, seed)| !is_sick(seed) && self.is_able(other, peers, now))
+            && peers.seeds().any(|(other, seed)| !is_unhealthy(seed) && self.is_able(other, peers, now))
     }
 
     /// Who ingests already, else the seed that wins the rendezvous, else the first node that asked.

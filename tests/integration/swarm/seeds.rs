@@ -25,8 +25,8 @@ async fn copies(line: Line, from_the_beginning: bool) -> f64 {
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let way = Way::new(if from_the_beginning { line } else { Line::Good }).await;
     let behind_it = seed_with(|config| config.transfer.advertise = way.address.to_string());
-    let sick = join_with(&cluster, scheduler.address, "sick", behind_it).await;
-    way.lead_to(sick.running.transfer);
+    let unhealthy = join_with(&cluster, scheduler.address, "sick", behind_it).await;
+    way.lead_to(unhealthy.running.transfer);
     let well = join_with(&cluster, scheduler.address, "well", |config| config.role = Role::Seed).await;
     let as_installed = |config: &mut Config| {
         config.fetch.background = true;
@@ -39,21 +39,21 @@ async fn copies(line: Line, from_the_beginning: bool) -> f64 {
             .zip(&layers)
             .map(|(reference, layer)| node.assert_reads_within(reference, layer, 5 * SOON))
     });
-    let falling_sick = async {
+    let turning_unhealthy = async {
         if !from_the_beginning {
             well.wait_for_metric("d7y_peer_uploaded_bytes_total", 1.0).await;
             way.set(line);
         }
     };
-    tokio::join!(join_all(reads), falling_sick);
-    let received = total(nodes.iter().chain([&sick, &well]), FROM_ORIGIN).await;
+    tokio::join!(join_all(reads), turning_unhealthy);
+    let received = total(nodes.iter().chain([&unhealthy, &well]), FROM_ORIGIN).await;
     let bytes: u64 = references.iter().map(|layer| layer.size).sum();
     received / bytes as f64
 }
 
 /// What the sick one has read is read once more, and nothing else; each node reading for itself would be eight copies.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sick_seed_costs_no_more_than_what_it_has_read() {
+async fn an_unhealthy_seed_costs_no_more_than_what_it_has_read() {
     for line in [Line::Good, Line::Refused, Line::Silent, Line::Drips, Line::Rots] {
         let copies = copies(line, true).await;
         assert!(copies < 2.0, "{line:?}: {copies}");
@@ -61,7 +61,7 @@ async fn a_sick_seed_costs_no_more_than_what_it_has_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_seed_that_falls_sick_midway_costs_no_more_than_what_it_has_read() {
+async fn a_seed_that_turns_unhealthy_midway_costs_no_more_than_what_it_has_read() {
     for line in [Line::Refused, Line::Silent, Line::Drips, Line::Rots] {
         let copies = copies(line, false).await;
         assert!(copies < 2.0, "{line:?}: {copies}");

@@ -28,7 +28,7 @@ fn hasty(config: &mut Config) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sick_registry_is_ridden_out_by_the_seed_and_read_once() {
+async fn an_unhealthy_registry_is_ridden_out_by_the_seed_and_read_once() {
     for turn in [Turn::status(503), Turn::status(429)] {
         let (cluster, registry, layer, reference) = Cluster::new().with_layer(20, 50_000).await;
         let scheduler = Scheduler::start().await;

@@ -98,7 +98,7 @@ fn whatever_befalls_a_swarm_all_get_all_and_the_origin_is_spared() {
 /// Eight containers read 60 of 160 pieces each, which nobody has. The seed that reads them falls ill at once, or when it has just
 /// ended: then all that it has read is read again, in 1.7 s.
 #[test]
-fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() {
+fn an_unhealthy_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() {
     for (illness, copies_at_once) in [
         ("dies", 1),
         ("stops", 1),
@@ -189,7 +189,7 @@ fn an_origin_that_recovers_in_time_sends_one_copy_and_no_node_fails() {
 }
 
 #[test]
-fn an_origin_that_stays_sick_fails_all_nodes_in_time_and_gets_few_requests() {
+fn an_origin_that_stays_unhealthy_fails_all_nodes_in_time_and_gets_few_requests() {
     for (illness, requests, seconds) in
         [("denies", 1, 0), ("fails", 8, 15), ("stops", 8, 15), ("dies", 0, 15)]
     {

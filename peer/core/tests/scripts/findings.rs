@@ -32,7 +32,7 @@ fn c1_after_a_bad_reply_a_living_seed_is_asked() {
 }
 
 #[test]
-fn c2_a_seed_rides_out_a_sick_registry() {
+fn c2_a_seed_rides_out_an_unhealthy_registry() {
     play(&format!(
         "{FAILING_SEED}
         by 5 ms rides it out

@@ -62,7 +62,7 @@ fn a_lease_that_moves_without_an_offer_ends_no_read_and_moves_no_follower() {
 }
 
 #[test]
-fn a_sick_origin_and_a_bad_reply_are_reasons_at_once() {
+fn an_unhealthy_origin_and_a_bad_reply_are_reasons_at_once() {
     for fault in ["0 ms origin answers 503\n0 ms me opens", "0 ms me opens\n5 ms origin sends a bad reply"] {
         play(&format!(
             "seed

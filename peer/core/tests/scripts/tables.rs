@@ -102,7 +102,7 @@ fn a_seeds_lack_of_credentials_sends_the_node_to_the_origin() {
 }
 
 #[test]
-fn a_node_does_not_ride_out_a_sick_registry_and_a_seed_not_for_ever() {
+fn a_node_does_not_ride_out_an_unhealthy_registry_and_a_seed_not_for_ever() {
     for (role, gives_up) in [("node", "by 5 ms"), ("seed", "by 33000 ms")] {
         play(&format!(
             "{role}\n0 ms origin answers 503\n0 ms me opens\n{gives_up} gives up with Unavailable"
@@ -138,7 +138,7 @@ fn holders_are_told_to_an_inquirer_and_forgotten() {
 
 /// Each node read the layer for itself, beside a seed that was well.
 #[test]
-fn a_seed_whose_way_to_the_origin_is_sick_is_followed_by_the_next_seed_and_not_by_all_nodes() {
+fn a_seed_whose_way_to_the_origin_is_unhealthy_is_followed_by_the_next_seed_and_not_by_all_nodes() {
     for word in ["401", "badly", "misnamed"] {
         play(&format!(
             "node

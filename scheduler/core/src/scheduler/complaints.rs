@@ -10,7 +10,7 @@ use crate::CLAIM_AGE;
 use crate::event::{Action, Grievance, HoldState, PeerInfo};
 use crate::peers::Slot;
 use crate::quarantine::{Claim, Denial, Report};
-use crate::sickness::Witness;
+use crate::seed_health::Witness;
 
 impl Scheduler {
     /// Takes in a complaint about a task of another scheduler. It counts towards a quarantine and against a seed's health, which both
@@ -89,7 +89,7 @@ impl Scheduler {
     /// A seed that turns out to be sick loses the leases of the tasks that it has not begun, at the next tick.
     pub(super) fn testify(&mut self, witness: Witness, about: Slot, now: Duration) {
         let Some(seed) = self.peers.get(about).map(|peer| peer.info.clone()) else { return };
-        if seed.role == Role::Seed && self.peers.sickness.testify(witness, &seed.id, now) {
+        if seed.role == Role::Seed && self.peers.seed_health.testify(witness, &seed.id, now) {
             let leases = self.peers.get(about).map(|seed| seed.leases.clone());
             leases.into_iter().flatten().for_each(|id| self.mark_changed(id));
         }

@@ -32,7 +32,7 @@ async fn c1_one_wrong_byte_in_a_reply_costs_one_more_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn c2_the_seed_rides_out_a_sick_registry_and_no_node_asks_it() {
+async fn c2_the_seed_rides_out_an_unhealthy_registry_and_no_node_asks_it() {
     let access = Access::Token { login: Login::Anybody, uses: u32::MAX };
     let (registry, scheduler) = (FakeRegistry::start_with(access, Ending::Orderly).await, Scheduler::start());
     let knows = Knows::Scheduler(&scheduler);

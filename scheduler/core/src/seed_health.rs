@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use d7y_types::{PeerId, TaskId};
 
-use crate::{FAILURE_MEMORY, MAX_SICK_SEEDS, SICK_FIRST, SICK_MEMORY, SICK_MOST};
+use crate::{FAILURE_MEMORY, MAX_UNHEALTHY_SEEDS, UNHEALTHY_FIRST, UNHEALTHY_MEMORY, UNHEALTHY_MOST};
 
 #[derive(Debug, Default)]
-pub(crate) struct Sickness {
+pub(crate) struct SeedHealth {
     seeds: HashMap<PeerId, Record>,
 }
 
@@ -45,8 +45,8 @@ struct Spell {
     until: Duration,
 }
 
-impl Sickness {
-    pub fn is_sick(&self, seed: &PeerId, now: Duration) -> bool {
+impl SeedHealth {
+    pub fn is_unhealthy(&self, seed: &PeerId, now: Duration) -> bool {
         self.seeds.get(seed).and_then(|record| record.last).is_some_and(|spell| now < spell.until)
     }
 
@@ -54,8 +54,8 @@ impl Sickness {
     /// sick already add nothing: one fault brings them for every layer that was under way.
     pub fn testify(&mut self, witness: Witness, seed: &PeerId, now: Duration) -> bool {
         self.seeds.retain(|_, record| record.ages(now));
-        let is_full = self.seeds.len() >= MAX_SICK_SEEDS && !self.seeds.contains_key(seed);
-        if is_full || self.is_sick(seed, now) {
+        let is_full = self.seeds.len() >= MAX_UNHEALTHY_SEEDS && !self.seeds.contains_key(seed);
+        if is_full || self.is_unhealthy(seed, now) {
             return false;
         }
         let record = self.seeds.entry(seed.clone()).or_default();
@@ -63,7 +63,7 @@ impl Sickness {
             record.witness = Some(Testimony { by: witness, at: now });
             return false;
         }
-        let pause = record.last.map_or(SICK_FIRST, |last| (last.pause * 2).min(SICK_MOST));
+        let pause = record.last.map_or(UNHEALTHY_FIRST, |last| (last.pause * 2).min(UNHEALTHY_MOST));
         record.last = Some(Spell { pause, until: now + pause });
         true
     }
@@ -73,7 +73,7 @@ impl Record {
     /// Forgets what is too old; false when nothing is left.
     fn ages(&mut self, now: Duration) -> bool {
         self.witness.take_if(|witness| now >= witness.at + FAILURE_MEMORY);
-        self.last.take_if(|spell| now >= spell.until + SICK_MEMORY);
+        self.last.take_if(|spell| now >= spell.until + UNHEALTHY_MEMORY);
         self.witness.is_some() || self.last.is_some()
     }
 }

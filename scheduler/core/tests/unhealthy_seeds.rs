@@ -6,7 +6,7 @@ mod stage;
 use std::time::Duration;
 
 use d7y_scheduler_core::Grievance::GivesNothing;
-use d7y_scheduler_core::{Event, HoldState, SICK_FIRST, SICK_MEMORY, SICK_MOST, TICK};
+use d7y_scheduler_core::{Event, HoldState, TICK, UNHEALTHY_FIRST, UNHEALTHY_MEMORY, UNHEALTHY_MOST};
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Role, Sha256Digest};
 
@@ -78,12 +78,12 @@ fn a_seed_that_two_peers_got_nothing_from_gets_no_new_lease_for_a_while() {
         let mut cluster = Cluster::new();
         assert_eq!(cluster.next_holder(), "sick");
         tasks.iter().for_each(|nodes| cluster.get_nothing(nodes));
-        cluster.assert_passed_over_for(SICK_FIRST);
+        cluster.assert_passed_over_for(UNHEALTHY_FIRST);
     }
 }
 
 #[test]
-fn a_sick_seed_keeps_the_tasks_that_it_has_begun_and_loses_the_others() {
+fn an_unhealthy_seed_keeps_the_tasks_that_it_has_begun_and_loses_the_others() {
     let mut cluster = Cluster::new();
     let [ingested, supplied, not_begun] = [(); 3].map(|()| cluster.new_task(&["n3"]));
     for (task, state) in [(ingested, HoldState::Ingesting), (supplied, HoldState::Partial)] {
@@ -96,19 +96,19 @@ fn a_sick_seed_keeps_the_tasks_that_it_has_begun_and_loses_the_others() {
 }
 
 #[test]
-fn the_pause_of_a_sick_seed_grows_to_a_bound_and_is_forgotten() {
+fn the_pause_of_an_unhealthy_seed_grows_to_a_bound_and_is_forgotten() {
     let mut cluster = Cluster::new();
-    for pause in [SICK_FIRST, SICK_FIRST * 2, SICK_FIRST * 4, SICK_MOST, SICK_MOST] {
+    for pause in [UNHEALTHY_FIRST, UNHEALTHY_FIRST * 2, UNHEALTHY_FIRST * 4, UNHEALTHY_MOST, UNHEALTHY_MOST] {
         cluster.get_nothing(&["n1", "n2"]);
         cluster.assert_passed_over_for(pause);
     }
-    cluster.wait(SICK_MEMORY);
+    cluster.wait(UNHEALTHY_MEMORY);
     cluster.get_nothing(&["n1", "n2"]);
-    cluster.assert_passed_over_for(SICK_FIRST);
+    cluster.assert_passed_over_for(UNHEALTHY_FIRST);
 }
 
 #[test]
-fn complaints_about_all_layers_of_an_image_are_one_sickness() {
+fn complaints_about_all_layers_of_an_image_count_once() {
     let mut cluster = Cluster::new();
     let layers = [(); 5].map(|()| cluster.new_task(&["n1", "n2"]));
     for task in layers {
@@ -117,20 +117,20 @@ fn complaints_about_all_layers_of_an_image_are_one_sickness() {
     for task in layers {
         ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "sick", task, GivesNothing));
     }
-    cluster.assert_passed_over_for(SICK_FIRST);
+    cluster.assert_passed_over_for(UNHEALTHY_FIRST);
 }
 
 #[test]
-fn a_sick_seed_is_not_cured_by_connecting_again() {
+fn an_unhealthy_seed_is_not_cured_by_connecting_again() {
     let mut cluster = Cluster::new();
     cluster.get_nothing(&["n1", "n2"]);
     cluster.apply(Event::PeerGone { peer: id("sick") });
     cluster.join(peer("sick", Role::Seed));
-    cluster.assert_passed_over_for(SICK_FIRST);
+    cluster.assert_passed_over_for(UNHEALTHY_FIRST);
 }
 
 #[test]
-fn the_last_able_seed_gets_leases_however_sick_it_is() {
+fn the_last_able_seed_gets_leases_however_unhealthy_it_is() {
     let mut cluster = Cluster::new();
     cluster.get_nothing(&["n1", "n2"]);
     let task = cluster.new_task(&["n3"]);
@@ -150,7 +150,7 @@ fn the_last_able_seed_gets_leases_however_sick_it_is() {
 }
 
 #[test]
-fn one_peer_cannot_make_a_seed_sick() {
+fn one_peer_cannot_make_a_seed_unhealthy() {
     let mut cluster = Cluster::new();
     (0..3).for_each(|_| cluster.get_nothing(&["n1"]));
     assert_eq!(cluster.next_holder(), "sick", "about many tasks");
@@ -166,7 +166,7 @@ fn one_peer_cannot_make_a_seed_sick() {
     cluster.complain("n2", "sick", task, GivesNothing);
     assert_eq!(cluster.next_holder(), "sick", "beside one who was not believed");
 
-    cluster.wait(SICK_FIRST);
+    cluster.wait(UNHEALTHY_FIRST);
     cluster.get_nothing(&["n2"]);
     assert_eq!(cluster.next_holder(), "sick", "long after another one");
 }
@@ -211,7 +211,7 @@ fn all_hear_of_the_former_holder_until_it_reads_again() {
 }
 
 #[test]
-fn no_lease_is_handed_to_a_seed_that_is_sick() {
+fn no_lease_is_handed_to_a_seed_that_is_unhealthy() {
     let mut cluster = Cluster::new();
     cluster.get_nothing(&["n1", "n2"]);
     let task = cluster.new_task(&["n1"]);
@@ -219,7 +219,7 @@ fn no_lease_is_handed_to_a_seed_that_is_sick() {
 }
 
 #[test]
-fn a_seed_is_sick_once_others_have_read_two_tasks_that_it_could_not() {
+fn a_seed_is_unhealthy_once_others_have_read_two_tasks_that_it_could_not() {
     for (outcome, holders) in [(HoldState::Complete, ["sick", "well"]), (HoldState::Failed, ["sick", "sick"])]
     {
         let mut cluster = Cluster::new();
@@ -245,7 +245,7 @@ fn a_seed_that_reads_what_its_heir_could_not_is_no_witness_against_itself() {
 }
 
 #[test]
-fn a_node_gives_a_lease_back_also_to_a_seed_that_is_sick_by_then() {
+fn a_node_gives_a_lease_back_also_to_a_seed_that_is_unhealthy_by_then() {
     let mut cluster = Cluster::new();
     cluster.apply(Event::PeerGone { peer: id("well") });
     let task = cluster.new_task(&["n1"]);
