@@ -140,7 +140,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     // Last of all that can refuse the start: the previous release cannot open a migrated database.
     let db = secrets::open_database(&location).await?;
     identity.register(&mut registry);
-    let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
+    let endpoint = rest::Endpoint { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {
         documents: preheat::KnownDocuments::default(),
         issuing: Issuing::new(config.hosts.certificate_life.get(), identity.clone(), clock.clone()),
@@ -169,7 +169,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let first_password = secrets::first_user(&manager.db, &config).await?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], manager.registry.clone(), health);
     serve_grpc(tasks, manager.clone(), grpc);
-    serve_rest(tasks, manager.clone(), rest, door);
+    serve_rest(tasks, manager.clone(), rest, endpoint);
     let carry_on = preheat::CarryOn::new(manager.clone(), tasks.clone());
     keep(tasks, "cluster secret", manager.identity.clone().watch());
     tasks.supervise("job reconciler", carry_on.run());
@@ -227,7 +227,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let allowance = Allowance::default();
     let service = allowance.count(Gated::new(service, QUESTIONS), Long::RequestsOf(Component::Scheduler));
-    let incoming = d7y_identity::incoming_with_door(listener, identity, Some(Arc::new(hosts.clone())));
+    let incoming = d7y_identity::incoming_with_join(listener, identity, Some(Arc::new(hosts.clone())));
     let hosts = Gated::new(HostsServer::new(hosts).max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
     let closing = tasks.shutdown().closing();
     let serving = Server::builder()
@@ -244,13 +244,14 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     tasks.spawn("grpc server", OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }
 
-fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, door: rest::Door) {
+fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, endpoint: rest::Endpoint) {
     let [surveyor, watcher, scheduling] = [(); 3].map(|()| manager.clone());
-    keep(tasks, "certificate for people", door.web.clone().watch());
+    keep(tasks, "certificate for people", endpoint.web.clone().watch());
     keep(tasks, "survey", async move { surveyor.keep_surveying().await });
     keep(tasks, "changes", async move { watcher.changes.keep_looking(&watcher.db).await });
     keep(tasks, "schedules", async move { scheduling.keep_schedules().await });
-    let serving = rest::serve(listener, rest::router(manager), door, rest::Limits::default(), tasks.clone());
+    let serving =
+        rest::serve(listener, rest::router(manager), endpoint, rest::Limits::default(), tasks.clone());
     tasks.run("rest server", OnEnd::Fatal, serving);
 }
 

@@ -104,7 +104,7 @@ pub fn start(config: Config, tasks: Tasks) -> Starting<'static, Running> {
 
 async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     d7y_chassis::raise_descriptor_limit();
-    let Sockets { transfer, local, users, observability, doors, gossip } = bind(&config).await?;
+    let Sockets { transfer, local, users, observability, endpoints, gossip } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
     let identity = identity(&config)?;
     let (mut registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
@@ -136,10 +136,10 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let running = Running {
         transfer: address,
         observability: addresses,
-        mirror: doors.bound(config.mirror.listen),
-        proxy: doors.bound(config.proxy.listen),
-        hub: doors.bound(config.hub.listen),
-        s3: doors.bound(config.s3.listen),
+        mirror: endpoints.bound(config.mirror.listen),
+        proxy: endpoints.bound(config.proxy.listen),
+        hub: endpoints.bound(config.hub.listen),
+        s3: endpoints.bound(config.s3.listen),
         gossip: gossip.as_ref().map(Gossip::address),
         public_key,
         store: store.clone(),
@@ -148,7 +148,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         known: control.known(),
         seeds: control.seeds.clone(),
     };
-    let servers = doors.open(&services)?;
+    let servers = endpoints.open(&services)?;
     let views = status::views(services.clone(), gossip.as_ref().map(Gossip::view));
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
@@ -250,7 +250,7 @@ struct Sockets {
     local: UnixListener,
     users: Option<UnixListener>,
     observability: Vec<TcpListener>,
-    doors: Listeners,
+    endpoints: Listeners,
     gossip: Option<Gossip>,
 }
 
@@ -264,9 +264,9 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
     for address in &config.observability.listen {
         observability.push(listen::bind(*address, "observability.listen").await?);
     }
-    let doors = Listeners::bind(config).await?;
+    let endpoints = Listeners::bind(config).await?;
     let gossip = Gossip::bind(config).await?;
-    Ok(Sockets { transfer, local, users, observability, doors, gossip })
+    Ok(Sockets { transfer, local, users, observability, endpoints, gossip })
 }
 
 fn serve_peers(listener: TcpListener, services: &Services) {

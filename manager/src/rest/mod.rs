@@ -62,7 +62,7 @@ pub(crate) use body::Fault as SchemaFault;
 #[cfg(feature = "fuzzing")]
 pub(crate) use jobs::exercise as exercise_job;
 use routes::Routes;
-pub(crate) use serve::{Door, Limits, serve};
+pub(crate) use serve::{Endpoint, Limits, serve};
 
 /// A request's body; a job with a long list of headers has some KiB.
 const MAX_BODY_BYTES: usize = 1 << 20;

@@ -60,13 +60,13 @@ impl Default for Limits {
 pub(super) struct Ending(pub CancellationToken);
 
 /// What is spoken with whom.
-pub(crate) struct Door {
+pub(crate) struct Endpoint {
     pub web: Arc<Web>,
     /// HTTP with other hosts, too.
     pub plaintext: bool,
 }
 
-impl Door {
+impl Endpoint {
     /// Whether passwords and tokens have crossed a network in clear although they need not.
     fn refuses(&self, stream: &Stream, from: IpAddr) -> bool {
         let is_plain = matches!(stream, Stream::Plain(_)) && !from.to_canonical().is_loopback();
@@ -75,15 +75,21 @@ impl Door {
 }
 
 /// Accepts until the daemon closes; connections end with the request that they are at.
-pub(crate) async fn serve(listener: TcpListener, router: Router, door: Door, limits: Limits, tasks: Tasks) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    router: Router,
+    endpoint: Endpoint,
+    limits: Limits,
+    tasks: Tasks,
+) {
     let closing = tasks.shutdown().closing();
-    let server = Arc::new(Server { router, door, limits, tasks: tasks.clone() });
+    let server = Arc::new(Server { router, endpoint, limits, tasks: tasks.clone() });
     closing.run_until_cancelled(server.accept(&listener)).await;
 }
 
 struct Server {
     router: Router,
-    door: Door,
+    endpoint: Endpoint,
     limits: Limits,
     tasks: Tasks,
 }
@@ -105,7 +111,7 @@ impl Server {
     }
 
     async fn connection(&self, socket: TcpStream, remote: SocketAddr) {
-        let greeting = tokio::time::timeout(self.limits.head, self.door.web.accept(socket));
+        let greeting = tokio::time::timeout(self.limits.head, self.endpoint.web.accept(socket));
         let stream = match self.tasks.shutdown().closing().run_until_cancelled(greeting).await {
             Some(Ok(Ok(stream))) => stream,
             Some(Ok(Err(error))) => {
@@ -113,7 +119,7 @@ impl Server {
             }
             Some(Err(_)) | None => return,
         };
-        let refused = self.door.refuses(&stream, remote.ip());
+        let refused = self.endpoint.refuses(&stream, remote.ip());
         let ending = &Ending::default();
         let service = service_fn(|mut request: Request<Incoming>| async move {
             request.extensions_mut().insert(ending.clone());
@@ -175,9 +181,9 @@ mod tests {
     /// Longer than anything here takes; a test that waits this long has failed.
     const SOON: Duration = Duration::from_secs(60);
 
-    fn door(identity: &Identity) -> Door {
+    fn endpoint(identity: &Identity) -> Endpoint {
         let web = Web::open(identity, Path::new(""), Path::new("")).unwrap();
-        Door { web: Arc::new(web), plaintext: false }
+        Endpoint { web: Arc::new(web), plaintext: false }
     }
 
     #[tokio::test]
@@ -190,11 +196,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let plain = Stream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         let member = Identity::open(&config, "test", &[Component::Manager], elsewhere).unwrap();
-        let mut door = door(&member);
-        assert!(door.refuses(&plain, elsewhere) && !door.refuses(&plain, here));
-        door.plaintext = true;
-        assert!(!door.refuses(&plain, elsewhere), "a proxy speaks TLS");
-        let without = super::tests::door(&Identity::unencrypted("test"));
+        let mut endpoint = endpoint(&member);
+        assert!(endpoint.refuses(&plain, elsewhere) && !endpoint.refuses(&plain, here));
+        endpoint.plaintext = true;
+        assert!(!endpoint.refuses(&plain, elsewhere), "a proxy speaks TLS");
+        let without = super::tests::endpoint(&Identity::unencrypted("test"));
         assert!(!without.refuses(&plain, elsewhere), "nothing else can be spoken");
     }
 
@@ -212,8 +218,8 @@ mod tests {
             )
             .route("/never", get(std::future::pending::<()>))
             .route("/body", post(|body: String| async move { body }));
-        let door = door(&Identity::unencrypted("test"));
-        let serving = serve(listener, router, door, limits, tasks.clone());
+        let endpoint = endpoint(&Identity::unencrypted("test"));
+        let serving = serve(listener, router, endpoint, limits, tasks.clone());
         tasks.spawn("rest server", OnEnd::Fatal, async move {
             serving.await;
             Ok::<_, Infallible>(())

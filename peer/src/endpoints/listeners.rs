@@ -33,7 +33,7 @@ const MAX_CONNECTIONS: usize = 2048;
 pub struct Listeners(Vec<(SocketAddr, TcpListener)>);
 
 /// The services of one listener.
-struct Doors {
+struct EndpointListeners {
     port: Option<u16>,
     mirror: Option<Mirror>,
     proxy: Option<Arc<Proxy>>,
@@ -92,15 +92,20 @@ impl Listeners {
                 .then(|| S3Gateway::new(services, &config.s3))
                 .transpose()?;
             let port = listener.local_addr().ok().map(|bound| bound.port());
-            let doors =
-                Doors { port, mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
-            serving.push(Arc::new(doors).serve(listener, tasks.clone(), config.proxy.tunnel_idle.get()));
+            let endpoints = EndpointListeners {
+                port,
+                mirror,
+                s3,
+                proxy: proxy.transpose()?.map(Arc::new),
+                hub: hub.transpose()?,
+            };
+            serving.push(Arc::new(endpoints).serve(listener, tasks.clone(), config.proxy.tunnel_idle.get()));
         }
         Ok(serving)
     }
 }
 
-impl Doors {
+impl EndpointListeners {
     async fn serve(self: Arc<Self>, listener: TcpListener, tasks: Tasks, tunnel_idle: Duration) {
         let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         while let Ok(place) = places.clone().acquire_owned().await {

@@ -71,11 +71,11 @@ fn connector(
 
 /// Those who connect and show who they are. None waits for another one to do so.
 pub fn incoming(listener: TcpListener, identity: Identity) -> impl Incoming<Item = io::Result<Accepted>> {
-    incoming_with_door(listener, identity, None)
+    incoming_with_join(listener, identity, None)
 }
 
 /// The same; those who apply for a certificate are answered by the registrar, within the time for a handshake.
-pub fn incoming_with_door(
+pub fn incoming_with_join(
     listener: TcpListener,
     identity: Identity,
     registrar: Option<Arc<dyn Registrar>>,

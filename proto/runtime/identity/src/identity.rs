@@ -16,7 +16,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
 use crate::join::{self, Registrar};
-use crate::keys::{DOOR, IdentityError, Keys, Proof, keep_reloading};
+use crate::keys::{IdentityError, JOIN_PROTOCOL, Keys, Proof, keep_reloading};
 use crate::membership::Membership;
 use crate::secret::ClusterSecret;
 use crate::socket::Socket;
@@ -251,8 +251,12 @@ impl Identity {
             None => keys.server.accept(socket).await?,
             Some((registrar, address)) => {
                 let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
-                if begun.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == DOOR)) {
-                    let stream = Stream::tls(begun.into_stream(keys.door.clone()).await?, None);
+                if begun
+                    .client_hello()
+                    .alpn()
+                    .is_some_and(|mut offered| offered.any(|name| name == JOIN_PROTOCOL))
+                {
+                    let stream = Stream::tls(begun.into_stream(keys.join_endpoint.clone()).await?, None);
                     return join::answer(stream, address.ip().to_canonical(), registrar).await.map(|()| None);
                 }
                 begun.into_stream(keys.server.config().clone()).await?

@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use crate::cluster_file::{ClusterFile, Host};
 use crate::component::Component;
 use crate::host_key::{HostKey, PublicKey, bytes};
-use crate::keys::door_client;
+use crate::keys::join_client;
 use crate::membership::Membership;
 use crate::socket::Socket;
 use crate::stream::{Stream, explained};
@@ -161,7 +161,7 @@ pub(crate) async fn apply(
     application: Application,
 ) -> Result<Admission, JoinError> {
     let asking = async {
-        let connector = TlsConnector::from(Arc::new(door_client(authorities)?));
+        let connector = TlsConnector::from(Arc::new(join_client(authorities)?));
         let name = ServerName::try_from(Component::Manager.name()).expect("a constant that is a DNS name");
         let socket = TcpStream::connect(manager).await?;
         socket.set_nodelay(true)?;

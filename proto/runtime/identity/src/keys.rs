@@ -24,7 +24,7 @@ use crate::standing::Standing;
 use crate::verifier::ComponentVerifier;
 
 /// The ALPN of the door for hosts that join or renew.
-pub(crate) const DOOR: &[u8] = b"d7y-join/1";
+pub(crate) const JOIN_PROTOCOL: &[u8] = b"d7y-join/1";
 /// How often the files are looked at.
 const LOOK: Duration = Duration::from_secs(10);
 
@@ -157,7 +157,7 @@ pub(crate) struct Keys {
     /// For those who have nothing to show.
     pub web: TlsAcceptor,
     /// For hosts that join or renew.
-    pub door: Arc<ServerConfig>,
+    pub join_endpoint: Arc<ServerConfig>,
 }
 
 /// What is shown, with its key, and who is believed.
@@ -188,11 +188,11 @@ impl Keys {
         };
         let web = web_acceptor(shown.chain.clone(), shown.key.clone_key());
         let web = web.map_err(IdentityError::Certificate)?;
-        let mut door = ServerConfig::clone(web.config());
-        (door.alpn_protocols, door.send_tls13_tickets) = (vec![DOOR.to_vec()], 0);
+        let mut join_endpoint = ServerConfig::clone(web.config());
+        (join_endpoint.alpn_protocols, join_endpoint.send_tls13_tickets) = (vec![JOIN_PROTOCOL.to_vec()], 0);
         let name = Holder::of(&shown.chain[0]).name;
         let (client, server) = shown.tls(standing).map_err(IdentityError::Certificate)?;
-        Ok(Self { proof, membership, name, client, server, web, door: Arc::new(door) })
+        Ok(Self { proof, membership, name, client, server, web, join_endpoint: Arc::new(join_endpoint) })
     }
 }
 
@@ -275,13 +275,13 @@ fn believed(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<RootCer
 }
 
 /// For a host that asks the manager of one of these authorities for a certificate.
-pub(crate) fn door_client(authorities: &[PublicKey]) -> io::Result<ClientConfig> {
+pub(crate) fn join_client(authorities: &[PublicKey]) -> io::Result<ClientConfig> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .with_root_certificates(believed(anchors(authorities)?)?)
         .with_no_client_auth();
-    config.alpn_protocols = vec![DOOR.to_vec()];
+    config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
     Ok(config)
 }
 

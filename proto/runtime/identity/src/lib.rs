@@ -38,7 +38,7 @@ pub use cluster_file::{ClusterFile, Host, IndexKey};
 pub use component::{Component, HostTerms, is_host_name};
 pub use config::ClusterConfig;
 pub use d7y_chassis::quotas::{Party, Quota, Quotas, Share};
-pub use grpc::{caller, channel, incoming, incoming_with_door, lazy_channel, only};
+pub use grpc::{caller, channel, incoming, incoming_with_join, lazy_channel, only};
 pub use host_key::{HostKey, PublicKey, SecretError};
 pub use identity::{Caller, Identity};
 pub use join::{Admission, Application, JoinError, JoinToken, Registrar, join, join_as_node};

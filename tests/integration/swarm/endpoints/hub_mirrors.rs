@@ -4,7 +4,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::endpoint::hub;
-use super::scripted::{Door, Message};
+use super::scripted::{Endpoint, Message};
 
 const COMMIT: &str = "607a30d783dfa663caf39e06633721c8d4cfcd7e";
 const PATH: &str = "dir/weights.bin";
@@ -54,18 +54,18 @@ fn mirror(request: &Message) -> Message {
     Message::new(&format!("200\n{headers}\nTransfer-Encoding: chunked"), chunks)
 }
 
-async fn get(door: &Door, repository: &str, revision: &str, headers: &str) -> Message {
-    door.ask(&format!("GET /{repository}/resolve/{revision}/{PATH}\nHost: here\n{headers}")).await
+async fn get(endpoint: &Endpoint, repository: &str, revision: &str, headers: &str) -> Message {
+    endpoint.ask(&format!("GET /{repository}/resolve/{revision}/{PATH}\nHost: here\n{headers}")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoint_verifies_a_mirrors_file_against_the_listing() {
-    let (_hub, door) = hub(mirror).await;
+    let (_hub, endpoint) = hub(mirror).await;
     let callers = [("org/a", "main", ""), ("org/b", COMMIT, "Authorization: Bearer good"), ("c", "main", "")];
     for (name, revision, headers) in callers {
         for kind in ["chunked", "rewritten", "rewritten-chunked"] {
             let repository = format!("{name}-{kind}");
-            let answer = get(&door, &repository, revision, headers).await;
+            let answer = get(&endpoint, &repository, revision, headers).await;
             assert_eq!(
                 (&*answer.outcome(), &answer.body),
                 ("200 stored", &weights(&repository)),
@@ -75,7 +75,7 @@ async fn endpoint_verifies_a_mirrors_file_against_the_listing() {
     }
     for (name, revision, headers) in callers {
         for kind in ["chunked-truncated", "rewritten-flipped", "rewritten-truncated", "linked-flipped"] {
-            let answer = get(&door, &format!("{name}-{kind}"), revision, headers).await;
+            let answer = get(&endpoint, &format!("{name}-{kind}"), revision, headers).await;
             let length = answer.header("content-length").map(|length| length.parse::<usize>().unwrap());
             let is_cut_off = length > Some(answer.body.len());
             assert!(answer.status() == 502 || is_cut_off, "{name}-{kind}: {}", answer.head);
@@ -85,7 +85,7 @@ async fn endpoint_verifies_a_mirrors_file_against_the_listing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoint_lists_a_directory_once_and_only_if_the_headers_say_too_little() {
-    let (hub, door) = hub(mirror).await;
+    let (hub, endpoint) = hub(mirror).await;
     for (kind, status, listings) in [
         ("linked", 200, 0),
         ("git", 200, 0),
@@ -94,7 +94,7 @@ async fn endpoint_lists_a_directory_once_and_only_if_the_headers_say_too_little(
         ("rewritten-down", 502, 2),
     ] {
         for _ in 0..2 {
-            assert_eq!(get(&door, &format!("org/{kind}"), "main", "").await.status(), status, "{kind}");
+            assert_eq!(get(&endpoint, &format!("org/{kind}"), "main", "").await.status(), status, "{kind}");
         }
         let asked = hub.asked();
         assert_eq!(asked.iter().filter(|it| it.path().contains("/api/")).count(), listings, "{kind}");

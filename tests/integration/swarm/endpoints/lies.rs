@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::hostile::{hear, send};
 use super::registry::digest;
-use super::scripted::{Door, Message, Scripted};
+use super::scripted::{Endpoint, Message, Scripted};
 use super::site::Site;
 use crate::SOON;
 
@@ -31,8 +31,8 @@ async fn is_cut_off(stream: &mut TcpStream, byte: u8) -> bool {
 /// RFC 9112, section 7.1.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_chunk_that_lies_ends_no_body_and_begins_no_request_in_either_direction() {
-    let (listener, door) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), Door::open(json!({"proxy": {}})).await);
+    let (listener, endpoint) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), Endpoint::open(json!({"proxy": {}})).await);
     let at = listener.local_addr().unwrap();
     let chunked = "Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n";
     for lie in [
@@ -48,7 +48,7 @@ async fn a_chunk_that_lies_ends_no_body_and_begins_no_request_in_either_directio
     ] {
         let rest = format!("{lie}0\r\n\r\nGET http://{at}/smuggled HTTP/1.1\r\n\r\n");
         let mut client =
-            send(&door.peer, &format!("POST http://{at}/ HTTP/1.1\n{}", chunked.replace('\r', ""))).await;
+            send(&endpoint.peer, &format!("POST http://{at}/ HTTP/1.1\n{}", chunked.replace('\r', ""))).await;
         let (mut origin, head) = accept(&listener).await;
         assert!(head.starts_with("post / "), "before {lie:?}: {head}");
         hear(&mut origin, "ok\n").await;
@@ -57,7 +57,7 @@ async fn a_chunk_that_lies_ends_no_body_and_begins_no_request_in_either_directio
         assert!(!heard.ends_with("0\n\n"), "{lie:?}: {heard}");
         assert!(answer.starts_with("http/1.1 400") && answer.contains("d7y: "), "{lie:?}: {answer}");
 
-        let mut client = send(&door.peer, &format!("GET http://{at}/ HTTP/1.1\n\n")).await;
+        let mut client = send(&endpoint.peer, &format!("GET http://{at}/ HTTP/1.1\n\n")).await;
         let (mut origin, head) = accept(&listener).await;
         assert!(head.starts_with("get / "), "after {lie:?}: {head}");
         origin.write_all(format!("HTTP/1.1 200 OK\r\n{chunked}").as_bytes()).await.unwrap();
@@ -73,7 +73,7 @@ async fn what_an_origin_never_ends_is_not_collected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     let once = |config: &mut d7y_peer::Config| config.origin.retry.attempts = std::num::NonZeroU32::MIN;
-    let door = Door::open_with(json!({"proxy": {}, "mirror": {"defaultRegistry": at}}), once).await;
+    let endpoint = Endpoint::open_with(json!({"proxy": {}, "mirror": {"defaultRegistry": at}}), once).await;
     let page = format!("http://{at}/");
     for (target, begun, expected) in [
         (&*page, "A: ", "502"),
@@ -83,7 +83,7 @@ async fn what_an_origin_never_ends_is_not_collected() {
         ("/v2/app/manifests/1", "\r\n", "502"),
         ("/v2/app/tags/list", "\r\n", "502"),
     ] {
-        let mut client = send(&door.peer, &format!("GET {target} HTTP/1.1\n\n")).await;
+        let mut client = send(&endpoint.peer, &format!("GET {target} HTTP/1.1\n\n")).await;
         let (mut origin, _) = accept(&listener).await;
         origin.write_all(format!("HTTP/1.1 200 OK\r\n{begun}").as_bytes()).await.unwrap();
         assert!(is_cut_off(&mut origin, b'a').await, "{target} with {begun:?}");
@@ -91,7 +91,7 @@ async fn what_an_origin_never_ends_is_not_collected() {
         let answer = hear(&mut client, "\n").await;
         assert!(answer.contains(expected) || (expected == "200" && answer.is_empty()), "{target}: {answer}");
     }
-    let mut client = send(&door.peer, &format!("GET {page} HTTP/1.1\nA: ")).await;
+    let mut client = send(&endpoint.peer, &format!("GET {page} HTTP/1.1\nA: ")).await;
     assert!(is_cut_off(&mut client, b'a').await, "a client's header");
 }
 
@@ -99,7 +99,7 @@ async fn what_an_origin_never_ends_is_not_collected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_list_of_ranges_gets_more_than_the_blob_from_the_mirror() {
     let registry = Scripted::start(|request| request.file("", b"0123456789"));
-    let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
+    let endpoint = Endpoint::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
     for (ranges, status, body) in [
         ("0-,".repeat(10_000) + "0-", 200, "0123456789"),
         ("0-5,3-8".into(), 200, "0123456789"),
@@ -109,7 +109,7 @@ async fn no_list_of_ranges_gets_more_than_the_blob_from_the_mirror() {
         (format!("{}-", u64::MAX), 416, ""),
     ] {
         let answer =
-            door.ask(&format!("GET /v2/app/blobs/{}\nRange: bytes={ranges}", digest("0123456789"))).await;
+            endpoint.ask(&format!("GET /v2/app/blobs/{}\nRange: bytes={ranges}", digest("0123456789"))).await;
         assert_eq!((answer.status(), &*answer.text()), (status, body), "{ranges:.20}");
     }
     assert_eq!(registry.methods().matches("GET").count(), 1);
@@ -142,8 +142,9 @@ async fn a_tunnel_lasts_while_bytes_pass_either_way_and_ends_when_none_do() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let idle = HumanDuration::from(IDLE);
-        let door = Door::open(json!({"proxy": {"connectPorts": [at.port()], "tunnelIdle": idle}})).await;
-        let mut client = send(&door.peer, &request.replace("AT", &at.to_string())).await;
+        let endpoint =
+            Endpoint::open(json!({"proxy": {"connectPorts": [at.port()], "tunnelIdle": idle}})).await;
+        let mut client = send(&endpoint.peer, &request.replace("AT", &at.to_string())).await;
         let mut origin = listener.accept().await.unwrap().0;
         if !switch.is_empty() {
             hear(&mut origin, "\n\n").await;
@@ -181,12 +182,13 @@ async fn a_decrypted_connection_of_http2_that_says_nothing_ends_too() {
 async fn a_login_for_the_registry_that_a_header_names_does_not_go_to_the_default_one() {
     let answering = |name: &'static str| Scripted::start(move |_| Message::new("200", name));
     let (default, named) = (answering("default"), answering("named"));
-    let door = Door::open(json!({"mirror": {"defaultRegistry": default.address}})).await;
+    let endpoint = Endpoint::open(json!({"mirror": {"defaultRegistry": default.address}})).await;
     let ask = async |query: &str, registry: &str| {
-        door.ask(&format!(
-            "GET /v2/app/tags/list{query}\nAuthorization: Bearer a\nX-Dragonfly-Registry: {registry}"
-        ))
-        .await
+        endpoint
+            .ask(&format!(
+                "GET /v2/app/tags/list{query}\nAuthorization: Bearer a\nX-Dragonfly-Registry: {registry}"
+            ))
+            .await
     };
     let at = named.address;
     for registry in [format!("http://{at}"), format!("https://{at}/"), at.to_string()] {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::registry::digest;
-use super::scripted::{Door, Message, Scripted};
+use super::scripted::{Endpoint, Message, Scripted};
 use crate::daemon::Scheduler;
 use crate::mirror::LOGIN;
 
@@ -22,7 +22,7 @@ fn manifest() -> String {
 
 /// A mirror before a registry with one image in each repository. `private` asks for a password, and `public` for anybody's token.
 struct Scene {
-    door: Door,
+    endpoint: Endpoint,
     registry: Option<Scripted>,
     /// The head of all answers, where there is one.
     mood: Arc<Mutex<&'static str>>,
@@ -42,10 +42,10 @@ impl Scene {
             head => Message::new(head, ""),
         });
         let mirror = json!({"defaultRegistry": registry.address, "offline": offline});
-        let door = Door::open_with(json!({"mirror": mirror}), |config| {
+        let endpoint = Endpoint::open_with(json!({"mirror": mirror}), |config| {
             config.origin.retry.attempts = NonZeroU32::MIN
         });
-        Self { door: door.await, registry: Some(registry), mood }
+        Self { endpoint: endpoint.await, registry: Some(registry), mood }
     }
 
     /// The outcomes of containerd's requests: the tag, the manifest by its digest, the blob.
@@ -56,8 +56,10 @@ impl Scene {
             ("GET", format!("manifests/{}", digest(&manifest())), manifest()),
             ("GET", format!("blobs/{}", digest("config")), "config".to_owned()),
         ] {
-            let answer =
-                self.door.ask(&format!("{method} /v2/{repository}/{path}\nAccept: {TYPE}\n{login}")).await;
+            let answer = self
+                .endpoint
+                .ask(&format!("{method} /v2/{repository}/{path}\nAccept: {TYPE}\n{login}"))
+                .await;
             assert!(answer.status() != 200 || answer.text() == body, "{path}: {}", answer.text());
             outcomes.push(answer.outcome());
         }
@@ -91,11 +93,11 @@ const KEPT: &str = "200 offline, 200 offline, 200";
 async fn by_default_only_a_digest_is_served_offline() {
     let scene = Scene::new(Value::Null).await;
     assert_eq!(scene.pull("open", "").await, FRESH);
-    assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.status(), 200);
+    assert_eq!(scene.endpoint.ask("GET /v2/open/manifests/1").await.status(), 200);
     for mood in ["503", "429"] {
         *scene.mood.lock() = mood;
         assert_eq!(scene.pull("open", "").await, format!("{mood}, 200 offline, 200"));
-        let tag = scene.door.ask("GET /v2/open/manifests/1").await;
+        let tag = scene.endpoint.ask("GET /v2/open/manifests/1").await;
         assert!(tag.status() != 200 && tag.header("warning").unwrap().contains("mirror.offline.tags"));
     }
 }
@@ -113,14 +115,14 @@ async fn a_public_image_is_given_to_anybody_and_marked() {
     scene.registry = None;
     // The blob too has the registry asked first: this login has never been admitted.
     assert_eq!(scene.pull("public", OTHER_LOGIN).await, KEPT);
-    assert_eq!(scene.door.peer.metric("d7y_peer_offline_answers_total").await, 9.0);
+    assert_eq!(scene.endpoint.peer.metric("d7y_peer_offline_answers_total").await, 9.0);
     assert_eq!(scene.pull("other", "").await, "502, 502, 502");
-    let tag = scene.door.ask("GET /v2/public/manifests/1").await;
+    let tag = scene.endpoint.ask("GET /v2/public/manifests/1").await;
     let headers = ["content-type", "docker-content-digest"].map(|name| tag.header(name).unwrap());
     assert_eq!((tag.text(), headers), (manifest(), [TYPE, &digest(&manifest())]));
     assert!(tag.header("warning").unwrap().starts_with("299 - ") && tag.header("age").is_some());
     for request in ["manifests/2", "manifests/1\nAccept: a/b", "tags/list"] {
-        assert_eq!(scene.door.ask(&format!("GET /v2/public/{request}")).await.status(), 502, "{request}");
+        assert_eq!(scene.endpoint.ask(&format!("GET /v2/public/{request}")).await.status(), 502, "{request}");
     }
 }
 
@@ -135,7 +137,7 @@ async fn a_private_image_is_given_for_the_login_that_the_registry_admitted() {
     assert_eq!(scene.pull("private", LOGIN).await, KEPT);
     assert_eq!(scene.pull("private", OTHER_LOGIN).await, "503, 503, 503");
     assert_eq!(scene.pull("private", "").await, "401, 401, 401");
-    let first = scene.door.ask("HEAD /v2/private/manifests/1").await;
+    let first = scene.endpoint.ask("HEAD /v2/private/manifests/1").await;
     assert_eq!(first.header("www-authenticate"), Some("Basic realm=\"r\""));
 }
 
@@ -162,7 +164,7 @@ async fn a_refusal_is_passed_on_and_holds_when_the_registry_has_gone() {
             *scene.mood.lock() = "";
             assert_eq!(scene.pull(repository, login).await, FRESH);
             *scene.mood.lock() = status;
-            let refused = scene.door.ask(&format!("GET /v2/{repository}/manifests/1\n{login}")).await;
+            let refused = scene.endpoint.ask(&format!("GET /v2/{repository}/manifests/1\n{login}")).await;
             assert_eq!(refused.outcome(), status);
             *scene.mood.lock() = "503";
             assert_eq!(scene.pull(repository, login).await, then, "{repository} after {status}");
@@ -185,7 +187,7 @@ async fn a_stranger_takes_nothing_away_and_a_rate_limit_does_not_stop_a_kept_pul
     for status in ["400", "403", "404"] {
         *scene.mood.lock() = status;
         assert_eq!(
-            scene.door.ask(&format!("GET /v2/private/manifests/1\n{OTHER_LOGIN}")).await.outcome(),
+            scene.endpoint.ask(&format!("GET /v2/private/manifests/1\n{OTHER_LOGIN}")).await.outcome(),
             status
         );
     }
@@ -194,7 +196,7 @@ async fn a_stranger_takes_nothing_away_and_a_rate_limit_does_not_stop_a_kept_pul
     *scene.mood.lock() = "429";
     for (login, expected) in [(LOGIN, "200 offline"), (OTHER_LOGIN, "429")] {
         assert_eq!(
-            scene.door.ask(&format!("GET /v2/private/manifests/1\n{login}")).await.outcome(),
+            scene.endpoint.ask(&format!("GET /v2/private/manifests/1\n{login}")).await.outcome(),
             expected
         );
     }
@@ -208,12 +210,12 @@ async fn a_kept_manifest_costs_only_heads_with_the_callers_login() {
     assert_eq!(scene.pull("private", LOGIN).await, FRESH);
     registry.asked();
     for name in [digest(&manifest()), "1".to_owned()] {
-        let answer = scene.door.ask(&format!("GET /v2/private/manifests/{name}\n{LOGIN}")).await;
+        let answer = scene.endpoint.ask(&format!("GET /v2/private/manifests/{name}\n{LOGIN}")).await;
         assert_eq!((&*answer.outcome(), answer.text()), ("200", manifest()));
         let methods = registry.methods();
         assert!(methods.contains("HEAD") && !methods.contains("GET"), "{methods}");
         for stranger in ["", OTHER_LOGIN] {
-            let answer = scene.door.ask(&format!("GET /v2/private/manifests/{name}\n{stranger}")).await;
+            let answer = scene.endpoint.ask(&format!("GET /v2/private/manifests/{name}\n{stranger}")).await;
             assert_eq!(
                 (answer.status(), answer.header("www-authenticate")),
                 (401, Some("Basic realm=\"r\""))
@@ -236,7 +238,7 @@ async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
         )
     });
     for refusal in ["405", "501"] {
-        let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
+        let endpoint = Endpoint::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
         for (body, head_status, methods) in [
             ("old", "200", "GET"),
             ("new", "200", "HEAD GET"),
@@ -246,7 +248,7 @@ async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
             ("old", refusal, "GET"),
         ] {
             *state.lock() = (body, head_status);
-            let answer = door.ask("GET /v2/app/manifests/1").await;
+            let answer = endpoint.ask("GET /v2/app/manifests/1").await;
             assert_eq!((&*answer.text(), &*registry.methods()), (body, methods), "{refusal}");
         }
     }
@@ -255,9 +257,9 @@ async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_registry_is_not_waited_for() {
     let scene = Scene::new(json!({"after": "1s"})).await;
-    assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200");
+    assert_eq!(scene.endpoint.ask("GET /v2/open/manifests/1").await.outcome(), "200");
     *scene.mood.lock() = super::scripted::SILENT;
-    assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200 offline");
+    assert_eq!(scene.endpoint.ask("GET /v2/open/manifests/1").await.outcome(), "200 offline");
 }
 
 /// Or the last answer would be given for a tag that the registry has moved.
@@ -267,8 +269,8 @@ async fn a_registry_is_not_away_because_a_mirror_before_it_fails() {
     let mirrors = vec![before.address.to_string()];
     let entry = RegistryConfig { mirrors, ..RegistryConfig::new(registry.address.to_string()) };
     let sections = json!({"mirror": {"defaultRegistry": registry.address}});
-    let door = Door::open_with(sections, |config| config.origin.registries.push(entry)).await;
-    assert_eq!(door.ask("GET /v2/open/manifests/1").await.outcome(), "200");
+    let endpoint = Endpoint::open_with(sections, |config| config.origin.registries.push(entry)).await;
+    assert_eq!(endpoint.ask("GET /v2/open/manifests/1").await.outcome(), "200");
     assert_eq!([before.methods(), registry.methods()], ["GET", "GET"]);
 }
 
@@ -281,15 +283,15 @@ async fn a_registry_is_not_away_because_its_budget_is_used_up() {
         Scheduler::start_with(|config| config.origin_budgets = vec![serde_json::from_value(budget).unwrap()])
             .await;
     let sections = json!({"mirror": {"defaultRegistry": registry.address, "offline": {"after": "1s"}}});
-    let door = Door::open_with(sections, |config| {
+    let endpoint = Endpoint::open_with(sections, |config| {
         (config.standalone, config.scheduler.address) = (false, scheduler.address.to_string());
     });
-    let door = door.await;
-    door.peer.wait_for_scheduler().await;
-    let ask = async |_| door.ask("GET /v2/open/manifests/1").await.outcome();
+    let endpoint = endpoint.await;
+    endpoint.peer.wait_for_scheduler().await;
+    let ask = async |_| endpoint.ask("GET /v2/open/manifests/1").await.outcome();
     assert_eq!(ask(0).await, "200");
     assert_eq!(join_all((0..6).map(ask)).await, ["200"; 6]);
-    door.peer.wait_for_metric("d7y_peer_origin_budget_wait_seconds_total", 1.0).await;
+    endpoint.peer.wait_for_metric("d7y_peer_origin_budget_wait_seconds_total", 1.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -298,7 +300,7 @@ async fn web_page_in_place_of_a_manifest_is_an_error() {
     *scene.mood.lock() = "200\nContent-Type: text/html; charset=utf-8";
     for method in ["HEAD", "GET"] {
         assert_eq!(
-            scene.door.ask(&format!("{method} /v2/public/manifests/1")).await.status(),
+            scene.endpoint.ask(&format!("{method} /v2/public/manifests/1")).await.status(),
             502,
             "{method}"
         );

@@ -8,16 +8,16 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::s3;
-use super::scripted::{Door, Message, Scripted};
+use super::scripted::{Endpoint, Message, Scripted};
 
 const MODIFIED: &str = "Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT";
 
-async fn proxy() -> Door {
-    Door::open(json!({"proxy": {}})).await
+async fn proxy() -> Endpoint {
+    Endpoint::open(json!({"proxy": {}})).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_form_of_a_request_says_which_door_is_meant() {
+async fn the_form_of_a_request_says_which_endpoint_is_meant() {
     let named = |name: &'static str| Scripted::start(move |_| Message::new("200", name));
     let (registry, site, hub, store) =
         (named("registry's"), named("site's"), named("hub's"), named("store's"));
@@ -38,9 +38,9 @@ async fn the_form_of_a_request_says_which_door_is_meant() {
         ("mirror", ["no proxy", "registry's", "UNSUPPORTED", "NAME_UNKNOWN", "NAME_UNKNOWN"]),
         ("proxy", ["site's", "this is a proxy", "this is a proxy", "this is a proxy", "this is a proxy"]),
     ] {
-        let door = Door::open(open.split(' ').map(|name| (name, all[name].clone())).collect()).await;
+        let endpoint = Endpoint::open(open.split(' ').map(|name| (name, all[name].clone())).collect()).await;
         for (request, expected) in requests.iter().zip(expected) {
-            let answer = door.ask(request).await;
+            let answer = endpoint.ask(request).await;
             assert!(answer.text().contains(expected), "{request:.40} at {open}: {}", answer.text());
         }
     }
@@ -82,8 +82,8 @@ async fn an_answer_whose_end_is_in_doubt_is_not_passed_on_so() {
         };
         Message::new(&format!("200\n{framing}"), "3\r\nabc\r\n0\r\n\r\n")
     });
-    let door = proxy().await;
-    let get = async |path| door.ask(&format!("GET http://{}{path}", origin.address)).await;
+    let endpoint = proxy().await;
+    let get = async |path| endpoint.ask(&format!("GET http://{}{path}", origin.address)).await;
     let both = get("/both").await;
     assert!(both.header("content-length").is_none() && both.text().contains("abc"), "{}", both.head);
     assert_eq!([get("/coded").await.status(), get("/twice").await.status()], [502; 2]);
@@ -93,13 +93,15 @@ async fn an_answer_whose_end_is_in_doubt_is_not_passed_on_so() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_goes_only_to_the_host_and_port_that_the_client_has_named() {
     let origin = Scripted::start(|_| Message::new("200", ""));
-    let door =
-        Door::open(json!({"proxy": {"rules": [{"regex": "/moved", "redirect": origin.address}]}})).await;
+    let endpoint =
+        Endpoint::open(json!({"proxy": {"rules": [{"regex": "/moved", "redirect": origin.address}]}})).await;
     let own = origin.address.to_string();
     for (host, expected) in
         [(&*own, [Some("mine"), Some("a=b")]), ("127.0.0.1:1", [None; 2]), ("127.0.0.1", [None; 2])]
     {
-        door.ask(&format!("GET http://{host}/moved\nHost: {host}\nAuthorization: mine\nCookie: a=b")).await;
+        endpoint
+            .ask(&format!("GET http://{host}/moved\nHost: {host}\nAuthorization: mine\nCookie: a=b"))
+            .await;
         let asked = origin.asked().remove(0);
         assert_eq!([asked.header("authorization"), asked.header("cookie")], expected, "{host}");
         assert_eq!(asked.header("host"), Some(&*own));
@@ -108,10 +110,10 @@ async fn a_login_goes_only_to_the_host_and_port_that_the_client_has_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn urls_are_passed_on_as_curl_sends_them() {
-    let (origin, door) = (Scripted::start(|_| Message::new("200", "")), proxy().await);
+    let (origin, endpoint) = (Scripted::start(|_| Message::new("200", "")), proxy().await);
     for (sent, expected) in [(r#"/a?q={"k":1}|<>"#, "/a?q={%22k%22:1}|%3C%3E"), ("/<`>/./", "/%3C%60%3E/./")]
     {
-        let answer = door.ask(&format!("POST http://{}{sent}\n\nGET /< ", origin.address)).await;
+        let answer = endpoint.ask(&format!("POST http://{}{sent}\n\nGET /< ", origin.address)).await;
         let asked = origin.asked().remove(0);
         assert_eq!((answer.status(), asked.target(), &*asked.text()), (200, expected, "GET /< "));
     }
@@ -123,35 +125,35 @@ async fn an_origin_that_gives_no_answer_is_named_in_a_header_too() {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let closed = socket.local_addr().unwrap();
-    let door = Door::open(json!({"proxy": {"connectPorts": [closed.port()]}})).await;
+    let endpoint = Endpoint::open(json!({"proxy": {"connectPorts": [closed.port()]}})).await;
     for request in ["GET http://AT/page", "GET http://AT/a.bin?secret", "HEAD http://AT/a.bin", "CONNECT AT"]
     {
-        let answer = door.ask(&request.replace("AT", &closed.to_string())).await;
+        let answer = endpoint.ask(&request.replace("AT", &closed.to_string())).await;
         let said = answer.header("x-error-message").unwrap_or_default();
         assert!(answer.status() == 502 && said.contains(&closed.to_string()), "{request}: {}", answer.head);
         assert!(!said.contains("secret"), "{said}");
     }
-    assert_eq!(door.peer.metric("d7y_peer_proxied_requests_total{way=\"failed\"}").await, 4.0);
+    assert_eq!(endpoint.peer.metric("d7y_peer_proxied_requests_total{way=\"failed\"}").await, 4.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hub_that_stays_silent_is_a_gateway_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sections = json!({"hub": {"endpoint": format!("http://{}", silent.local_addr().unwrap())}});
-    let door = Door::open_with(sections, |config| {
+    let endpoint = Endpoint::open_with(sections, |config| {
         config.origin.timeouts.response = Some(Duration::from_millis(100).into())
     })
     .await;
-    assert_eq!(door.ask("GET /org/model/resolve/main/a").await.status(), 504);
+    assert_eq!(endpoint.ask("GET /org/model/resolve/main/a").await.status(), 504);
 }
 
 /// RFC 6585, section 4.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_too_many_is_told_when_to_come_again_and_strangers_use_up_nothing() {
     let origin = Scripted::start(|_| Message::new("200", ""));
-    let door = Door::open(json!({"proxy": {"requestsPerSecond": 1, "login": "a:b"}})).await;
+    let endpoint = Endpoint::open(json!({"proxy": {"requestsPerSecond": 1, "login": "a:b"}})).await;
     let get = async |login| {
-        door.ask(&format!("GET http://{}/\nProxy-Authorization: Basic {login}", origin.address)).await
+        endpoint.ask(&format!("GET http://{}/\nProxy-Authorization: Basic {login}", origin.address)).await
     };
     assert_eq!(
         [get("YTpj").await.status(), get("YTpj").await.status(), get("YTpi").await.status()],
@@ -180,7 +182,7 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
         (_, "/long.bin") => request.file(&format!("ETag: \"1\"\nX-Long: {}", "a".repeat(9000)), b"file"),
         _ => request.file("ETag: \"1\"", b"file"),
     });
-    let door = proxy().await;
+    let endpoint = proxy().await;
     for (name, expected) in [
         ("400", "200 stored"),
         ("403", "200 stored"),
@@ -193,7 +195,7 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
         ("changed", "203 status"),
         ("long", "200 status"),
     ] {
-        let answer = door.ask(&format!("GET http://{}/{name}.bin", origin.address)).await;
+        let answer = endpoint.ask(&format!("GET http://{}/{name}.bin", origin.address)).await;
         assert_eq!([&*answer.outcome(), answer.text().trim_end()], [expected, "file"], "{name}");
     }
 }
@@ -206,10 +208,10 @@ async fn a_file_that_was_first_requested_when_just_written_is_shared_later() {
         let date = format!("Date: Thu, 01 Jan 2015 00:00:0{} GMT", *clock.lock());
         request.file(&format!("{MODIFIED}\n{date}\nCache-Control: max-age=3600"), &large("file"))
     });
-    let door = proxy().await;
+    let endpoint = proxy().await;
     for (now, expected) in [(0, "200 no-version"), (2, "200 stored")] {
         *second.lock() = now;
-        let answer = door.ask(&format!("GET http://{}/new.bin", origin.address)).await;
+        let answer = endpoint.ask(&format!("GET http://{}/new.bin", origin.address)).await;
         assert_eq!([&*answer.outcome(), answer.text().trim_end()], [expected, "file"], "at {now} s");
     }
 }
@@ -223,13 +225,14 @@ async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_sa
         ("/dated.bin", Some(_)) => request.file(MODIFIED, &large("file")),
         _ => request.file("ETag: \"1\"", b"file"),
     });
-    let door = proxy().await;
+    let endpoint = proxy().await;
     for (name, expected, with_key) in [
         ("open", "200 stored", "HEAD"),
         ("keyed", "200 varies", "HEAD GET"),
         ("dated", "200 varies", "HEAD GET"),
     ] {
-        let answer = door.ask(&format!("GET http://{}/{name}.bin\nX-Api-Key: mine", origin.address)).await;
+        let answer =
+            endpoint.ask(&format!("GET http://{}/{name}.bin\nX-Api-Key: mine", origin.address)).await;
         assert_eq!([&*answer.outcome(), answer.text().trim_end()], [expected, "file"], "{name}");
         let asked = origin.asked();
         let keyed = asked.iter().filter(|asked| asked.header("x-api-key").is_some());
@@ -261,9 +264,10 @@ async fn a_fresh_head_stands_for_its_own_url_and_never_for_a_signature() {
         true => request.file("ETag: \"1\"\nCache-Control: max-age=3600\nVary: X-Tenant", b"file"),
         false => Message::new("403", ""),
     });
-    let door = proxy().await;
-    let get =
-        async |rest: &str| door.ask(&format!("GET http://{}/a.bin?{rest}", origin.address)).await.status();
+    let endpoint = proxy().await;
+    let get = async |rest: &str| {
+        endpoint.ask(&format!("GET http://{}/a.bin?{rest}", origin.address)).await.status()
+    };
     for query in ["v=1", "v=2", "Expires=1&Signature=a"] {
         assert_eq!(get(query).await, 200);
     }
@@ -285,10 +289,10 @@ async fn a_fresh_head_stands_for_its_own_url_and_never_for_a_signature() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_is_named_by_url_tag_and_application_and_not_by_what_is_filtered() {
-    let (origin, door) = (Scripted::start(|request| request.file("ETag: \"1\"", b"file")), proxy().await);
+    let (origin, endpoint) = (Scripted::start(|request| request.file("ETag: \"1\"", b"file")), proxy().await);
     let task = async |rest: &str| {
         let request = format!("GET http://{}/a.bin?{rest}\nX-Dragonfly-Filter: token", origin.address);
-        door.ask(&request).await.header("x-dragonfly-task-id").unwrap().to_owned()
+        endpoint.ask(&request).await.header("x-dragonfly-task-id").unwrap().to_owned()
     };
     let first = task("v=1&token=a").await;
     for (rest, is_same) in [

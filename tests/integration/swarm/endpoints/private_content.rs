@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use self::origin::{LOGIN, PrivateOrigin, XET_HASH};
-use super::scripted::{Door, Message, Scripted};
+use super::scripted::{Endpoint, Message, Scripted};
 use super::site::COMMIT;
 use crate::SOON;
 use crate::rig::until;
@@ -96,7 +96,7 @@ fn ways() -> Vec<Way> {
 /// A node with all endpoints, and its origin.
 struct Node {
     origin: PrivateOrigin,
-    door: Door,
+    endpoint: Endpoint,
     user: LocalClient,
     _directory: tempfile::TempDir,
 }
@@ -110,11 +110,11 @@ impl Node {
             "hub": {"endpoint": origin.url("/hub"), "modelscopeEndpoint": origin.url("/ms")},
             "proxy": {},
         });
-        let door = Door::open_with(sections, |config| {
+        let endpoint = Endpoint::open_with(sections, |config| {
             (config.local.group, config.local.user_socket) =
                 (nix::unistd::getgid().to_string(), socket.clone());
         });
-        Self { door: door.await, origin, user: LocalClient::new(&socket), _directory: directory }
+        Self { endpoint: endpoint.await, origin, user: LocalClient::new(&socket), _directory: directory }
     }
 
     /// Repeats the download until it is cached, because an endpoint passes it on while an earlier failure stands.
@@ -124,17 +124,17 @@ impl Node {
         }
         until(&format!("{way:?} has cached the file"), async || {
             self.request(way, "private", Some(LOGIN)).await
-                && !self.door.peer.client.tasks(SOON).await.unwrap().is_empty()
+                && !self.endpoint.peer.client.tasks(SOON).await.unwrap().is_empty()
         })
         .await;
     }
 
     /// True if the caller gets a part of the content.
     async fn request(&self, way: Way, repository: &str, login: Option<&str>) -> bool {
-        let (content, client) = (&self.origin.content, &self.door.peer.client);
+        let (content, client) = (&self.origin.content, &self.endpoint.peer.client);
         let login = login.map(|login| format!("\nAuthorization: {login}")).unwrap_or_default();
         let get = async |target: String| {
-            self.door.ask(&format!("GET {target}\nHost: {}{login}", self.door.address)).await
+            self.endpoint.ask(&format!("GET {target}\nHost: {}{login}", self.endpoint.address)).await
         };
         let blob = format!("/v2/{repository}/blobs/{}", content.digest);
         let got = match way {
@@ -155,7 +155,7 @@ impl Node {
                 get(format!("/-/modelscope/api/v1/models/org/{repository}/repo?FilePath=own.bin")).await.body
             }
             Way::Proxy => {
-                self.door
+                self.endpoint
                     .ask(&format!("GET {}", self.origin.url(&content.signed(repository, "shared.bin"))))
                     .await
                     .body
@@ -206,7 +206,7 @@ impl Node {
 
     /// The first answers come before the peer can have asked the origin, and may include the pieces that the node has.
     async fn by_get(&self, caller: Caller, wanted: GetFile) -> Vec<u8> {
-        let client = if caller == Caller::User { &self.user } else { &self.door.peer.client };
+        let client = if caller == Caller::User { &self.user } else { &self.endpoint.peer.client };
         for wait in [Duration::ZERO, Duration::from_millis(2), SOON] {
             let Ok((_, file)) = client.get_file(GetFile { ahead: true, ..wanted.clone() }, wait, SOON).await
             else {
@@ -227,7 +227,7 @@ impl Node {
             length: 1000,
             ..ReadFile::default()
         };
-        let answer = self.door.peer.client.call(Request { kind: Some(Kind::ReadFile(read)) }, SOON).await;
+        let answer = self.endpoint.peer.client.call(Request { kind: Some(Kind::ReadFile(read)) }, SOON).await;
         // The bytes are in the answer, or in the file that comes with it.
         match answer.map(|answer| answer.kind) {
             Ok(Some(response::Kind::FileBytes(_))) => self.origin.content.bytes.clone(),
@@ -237,11 +237,11 @@ impl Node {
 
     /// As a client that has the file's Xet hash from a listing.
     async fn by_xet(&self, repository: &str) -> Option<Vec<u8>> {
-        let here = format!("http://{}", self.door.address);
+        let here = format!("http://{}", self.endpoint.address);
         let get = async |url: &str| {
             let answer = self
-                .door
-                .ask(&format!("GET {}\nHost: {}", url.trim_start_matches(&here), self.door.address))
+                .endpoint
+                .ask(&format!("GET {}\nHost: {}", url.trim_start_matches(&here), self.endpoint.address))
                 .await;
             (answer.status() == 200).then_some(answer)
         };
@@ -316,7 +316,7 @@ async fn arriving_content_needs_a_source_that_has_it() {
         node.origin.content.stalls.store(true, Ordering::Relaxed);
         let tried = async {
             let has_begun = async || {
-                node.door
+                node.endpoint
                     .peer
                     .client
                     .tasks_and_downloads(SOON)
@@ -354,7 +354,7 @@ async fn another_server_cannot_pass_with_the_length_alone() {
         assert!(!node.has_part(&node.by_get(Caller::User, wanted).await), "{}", name.url);
     }
     let request = format!("GET /v2/any/blobs/{}?ns={}", node.origin.content.digest, other.address);
-    assert!(!node.has_part(&node.door.ask(&request).await.body));
+    assert!(!node.has_part(&node.endpoint.ask(&request).await.body));
 }
 
 /// This also shows that each way works, so that its refusals above mean something.

@@ -7,9 +7,9 @@ use d7y_origin::RetryConfig;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::scripted::{Door, Message, Scripted};
+use super::scripted::{Endpoint, Message, Scripted};
 
-async fn mirror(registry: &Scripted) -> Door {
+async fn mirror(registry: &Scripted) -> Endpoint {
     let sections = json!({"mirror": {"defaultRegistry": registry.address}});
     let with_quick_fallback = RetryConfig {
         attempts: NonZeroU32::MIN,
@@ -17,7 +17,7 @@ async fn mirror(registry: &Scripted) -> Door {
         max_quota_wait: Duration::ZERO.into(),
         ..RetryConfig::default()
     };
-    Door::open_with(sections, |config| config.origin.retry = with_quick_fallback).await
+    Endpoint::open_with(sections, |config| config.origin.retry = with_quick_fallback).await
 }
 
 pub fn digest(blob: &str) -> String {
@@ -36,7 +36,7 @@ async fn a_blob_is_refused_with_the_code_of_the_registrys_status() {
         let status = request.path().split('/').nth(2).unwrap();
         Message::new(&format!("{status}\nRetry-After: 7"), "")
     });
-    let door = mirror(&registry).await;
+    let endpoint = mirror(&registry).await;
     for (status, code) in [
         (401, "UNAUTHORIZED"),
         (403, "DENIED"),
@@ -44,7 +44,7 @@ async fn a_blob_is_refused_with_the_code_of_the_registrys_status() {
         (429, "TOOMANYREQUESTS"),
         (503, "UNKNOWN"),
     ] {
-        let answer = door.ask(&format!("GET /v2/{status}/blobs/{}", digest("a"))).await;
+        let answer = endpoint.ask(&format!("GET /v2/{status}/blobs/{}", digest("a"))).await;
         assert_eq!((refusal(&answer), answer.header("retry-after")), (format!("{status} {code}"), Some("7")));
     }
 }
@@ -52,7 +52,7 @@ async fn a_blob_is_refused_with_the_code_of_the_registrys_status() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_pull_of_a_repository_reaches_no_registry() {
     let registry = Scripted::start(|_| Message::new("200", "{}"));
-    let (door, at) = (mirror(&registry).await, registry.address);
+    let (endpoint, at) = (mirror(&registry).await, registry.address);
     for (request, status) in [
         ("PUT /v2/app/manifests/1\n\n{}".to_owned(), 405),
         (format!("DELETE /v2/app/blobs/{}", digest("a")), 405),
@@ -65,7 +65,7 @@ async fn what_is_no_pull_of_a_repository_reaches_no_registry() {
         (format!("GET /v2/app/manifests/1?ns={at}%2Fapi%3F"), 404),
         (format!("GET /v2/app/manifests/1?ns=registry.example@{at}"), 404),
     ] {
-        assert_eq!((door.ask(&request).await.status(), &*registry.methods()), (status, ""), "{request}");
+        assert_eq!((endpoint.ask(&request).await.status(), &*registry.methods()), (status, ""), "{request}");
     }
 }
 
@@ -73,7 +73,7 @@ async fn what_is_no_pull_of_a_repository_reaches_no_registry() {
 async fn a_registry_is_named_in_any_encoding_and_does_not_hear_its_name() {
     let (default, named) =
         (Scripted::start(|_| Message::new("404", "")), Scripted::start(|_| Message::new("200", "{}")));
-    let (door, port) = (mirror(&default).await, named.address.port());
+    let (endpoint, port) = (mirror(&default).await, named.address.port());
     for (query, onward) in [
         (format!("ns=127.0.0.1%3A{port}"), ""),
         (format!("ns=127.0.0.1%3a{port}"), ""),
@@ -82,7 +82,7 @@ async fn a_registry_is_named_in_any_encoding_and_does_not_hear_its_name() {
         (format!("n=2&ns=127.0.0.1:{port}&last=a%2Bb"), "?n=2&last=a%2Bb"),
         (format!("dns=a&ns=127.0.0.1:{port}"), "?dns=a"),
     ] {
-        assert_eq!(door.ask(&format!("GET /v2/app/tags/list?{query}")).await.status(), 200, "{query}");
+        assert_eq!(endpoint.ask(&format!("GET /v2/app/tags/list?{query}")).await.status(), 200, "{query}");
         assert_eq!(named.asked()[0].target(), format!("/v2/app/tags/list{onward}"));
     }
 }
@@ -93,14 +93,14 @@ async fn the_next_page_of_tags_and_referrers_is_of_the_registry_that_was_named()
         let next = format!("http://{}{}?last=a", request.header("host").unwrap(), request.path());
         Message::new(&format!("200\nLink: <{next}>; rel=\"next\""), request.target())
     });
-    let (door, at) =
-        (Door::open(json!({"mirror": {"defaultRegistry": "127.0.0.1:1"}})).await, registry.address);
+    let (endpoint, at) =
+        (Endpoint::open(json!({"mirror": {"defaultRegistry": "127.0.0.1:1"}})).await, registry.address);
     for list in ["tags/list".to_owned(), format!("referrers/{}", digest("a"))] {
         for first in [format!("/v2/{at}/app/{list}"), format!("/v2/app/{list}?ns={at}")] {
-            let page = door.ask(&format!("GET {first}")).await;
+            let page = endpoint.ask(&format!("GET {first}")).await;
             let next = page.header("link").unwrap().strip_suffix(">; rel=\"next\"").unwrap();
             assert_eq!(
-                door.ask(&format!("GET {}", &next[1..])).await.text(),
+                endpoint.ask(&format!("GET {}", &next[1..])).await.text(),
                 format!("/v2/app/{list}?last=a")
             );
         }
@@ -110,13 +110,13 @@ async fn the_next_page_of_tags_and_referrers_is_of_the_registry_that_was_named()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_that_other_machines_reach_leads_to_no_port_of_this_one() {
     let registry = Scripted::start(|_| Message::new("200", "{}"));
-    let door = Door::open_with(json!({"mirror": {}}), |config| {
+    let endpoint = Endpoint::open_with(json!({"mirror": {}}), |config| {
         config.mirror.listen = Some(([0, 0, 0, 0], 0).into());
         config.origin.registries.clear();
     });
-    let door = door.await;
+    let endpoint = endpoint.await;
     for path in ["manifests/1".to_owned(), "tags/list".to_owned(), format!("blobs/{}", digest("{}"))] {
-        let answer = door.ask(&format!("GET /v2/app/{path}?ns={}", registry.address)).await;
+        let answer = endpoint.ask(&format!("GET /v2/app/{path}?ns={}", registry.address)).await;
         assert_eq!((&*refusal(&answer), &*registry.methods()), ("403 DENIED", ""));
     }
 }
@@ -131,9 +131,9 @@ async fn a_manifest_is_negotiated_with_the_registry_and_comes_with_the_headers_o
     ];
     let head = kept.map(|(name, value)| format!("{name}: {value}\n")).concat();
     let registry = Scripted::start(move |_| Message::new(&format!("200\n{head}Set-Cookie: a=b"), "{ }"));
-    let door = mirror(&registry).await;
+    let endpoint = mirror(&registry).await;
     for (method, body) in [("GET", "{ }"), ("HEAD", "")] {
-        let answer = door
+        let answer = endpoint
             .ask(&format!("{method} /v2/app/manifests/1\nAccept: a/one\nAccept: a/two\nCookie: c=d"))
             .await;
         assert_eq!(kept.map(|(name, _)| (name, answer.header(name).unwrap_or_default())), kept);
@@ -161,9 +161,9 @@ async fn the_length_of_a_blob_is_taken_from_a_manifest_that_was_given_and_is_wit
         }
         _ => Message::new("403", ""),
     });
-    let door = mirror(&registry).await;
+    let endpoint = mirror(&registry).await;
     for name in ["app", "refused"] {
-        door.ask(&format!("GET /v2/{name}/manifests/1")).await;
+        endpoint.ask(&format!("GET /v2/{name}/manifests/1")).await;
     }
     for (name, blob, expected) in [
         ("app", "layer", Ok("5")),
@@ -172,7 +172,7 @@ async fn the_length_of_a_blob_is_taken_from_a_manifest_that_was_given_and_is_wit
         ("refused", "layer", Err(403)),
         ("absurd", "layer", Err(404)),
     ] {
-        let answer = door.ask(&format!("HEAD /v2/{name}/blobs/{}", digest(blob))).await;
+        let answer = endpoint.ask(&format!("HEAD /v2/{name}/blobs/{}", digest(blob))).await;
         let length = if answer.status() == 200 {
             Ok(answer.header("content-length").unwrap())
         } else {
@@ -188,11 +188,11 @@ async fn the_smallest_blobs_are_given_and_one_with_other_bytes_is_not() {
         true => Message::new("200", ""),
         false => request.file("", b"{}"),
     });
-    let door = mirror(&registry).await;
+    let endpoint = mirror(&registry).await;
     for blob in ["", "{}"] {
-        let answer = door.ask(&format!("GET /v2/app/blobs/{}", digest(blob))).await;
+        let answer = endpoint.ask(&format!("GET /v2/app/blobs/{}", digest(blob))).await;
         assert_eq!((answer.status(), &*answer.text()), (200, blob));
         assert_eq!(answer.header("docker-content-digest"), Some(&*digest(blob)));
     }
-    assert_eq!(refusal(&door.ask(&format!("GET /v2/app/blobs/{}", digest("[]"))).await), "502 UNKNOWN");
+    assert_eq!(refusal(&endpoint.ask(&format!("GET /v2/app/blobs/{}", digest("[]"))).await), "502 UNKNOWN");
 }

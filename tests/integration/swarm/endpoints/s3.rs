@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::scripted::{Door, Message, Scripted};
+use super::scripted::{Endpoint, Message, Scripted};
 
 const CLIENTS_SECRET: &str = "the-secret-of-the-clients";
 const STORES_SECRET: &str = "the-secret-of-the-store";
@@ -41,7 +41,7 @@ fn now() -> String {
     format!("{}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z", now.year())
 }
 
-/// A request of [`Door::ask`] with the signature of this key over all its headers, which are in lower case.
+/// A request of [`Endpoint::ask`] with the signature of this key over all its headers, which are in lower case.
 pub fn signed(id: &str, request: &str) -> String {
     let ((head, body), time) = (request.split_once("\n\n").unwrap_or((request, "")), now());
     let mut head = format!("{head}\nhost: gateway\nx-amz-date: {time}");
@@ -93,8 +93,8 @@ pub fn section(stores: &[(&Scripted, Value)]) -> Value {
     json!({"keys": [key("all", json!(["*"])), key("some", json!(["first", "unnamed"]))], "stores": stores.collect::<Vec<_>>()})
 }
 
-async fn gateway(stores: &[(&Scripted, Value)]) -> Door {
-    Door::open(json!({"s3": section(stores)})).await
+async fn gateway(stores: &[(&Scripted, Value)]) -> Endpoint {
+    Endpoint::open(json!({"s3": section(stores)})).await
 }
 
 /// The texts of the elements of this name, separated by spaces.
@@ -110,7 +110,7 @@ fn elements(answer: &Message, name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_goes_on_with_the_stores_signature_and_the_headers_of_s3_alone() {
     let store = store(|_| Message::new("200\nETag: \"1\"", ""));
-    let door = gateway(&[(&store, json!({}))]).await;
+    let endpoint = gateway(&[(&store, json!({}))]).await;
     let kept = ["content-type: a/b", "cache-control: no-cache", "if-none-match: *", "x-amz-meta-a: b"];
     let dropped = [
         "cookie: a=b",
@@ -120,7 +120,7 @@ async fn a_call_goes_on_with_the_stores_signature_and_the_headers_of_s3_alone() 
     ];
     let headers = [kept, dropped].concat().join("\n");
     let answer =
-        door.ask(&signed("all", &format!("PUT /b/%C3%BC%20%2B?x-id=PutObject\n{headers}\n\nbody"))).await;
+        endpoint.ask(&signed("all", &format!("PUT /b/%C3%BC%20%2B?x-id=PutObject\n{headers}\n\nbody"))).await;
     assert_eq!((answer.status(), answer.header("etag")), (200, Some("\"1\"")), "{}", answer.text());
     let [put] = &store.asked()[..] else { panic!("one call") };
     assert_eq!((put.target(), put.text()), ("/b/%C3%BC%20%2B", "body".into()));
@@ -136,18 +136,18 @@ async fn accept_encoding_reaches_the_store_unsigned() {
         (_, Some("gzip")) => request.file("ETag: \"1\"\nContent-Encoding: gzip", b"stored"),
         _ => Message::new("200", "decoded"),
     });
-    let door = gateway(&[(&store, json!({}))]).await;
-    assert_eq!(door.ask(&signed("all", "GET /b/a\naccept-encoding: gzip")).await.text(), "stored");
+    let endpoint = gateway(&[(&store, json!({}))]).await;
+    assert_eq!(endpoint.ask(&signed("all", "GET /b/a\naccept-encoding: gzip")).await.text(), "stored");
     assert!(store.asked().iter().all(|it| !it.header("authorization").unwrap().contains("accept-encoding")));
     // A compressed refusal cannot be searched for the gateway's credentials.
-    let refused = door.ask(&signed("all", "GET /b/refused\naccept-encoding: gzip")).await;
+    let refused = endpoint.ask(&signed("all", "GET /b/refused\naccept-encoding: gzip")).await;
     assert_eq!(elements(&refused, "Code"), "AccessDenied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_bucket_is_in_the_store_that_names_it() {
     let (naming, other) = (store(|_| Message::new("200", "")), store(|_| Message::new("200", "")));
-    let door =
+    let endpoint =
         gateway(&[(&other, json!({})), (&naming, json!({"buckets": ["first", "second", "tables"]}))]).await;
     // The code of the refusal, and what each store is asked.
     for (request, expected) in [
@@ -160,7 +160,7 @@ async fn each_bucket_is_in_the_store_that_names_it() {
         ("PUT /first/a\nx-amz-copy-source: third/a", ["NotImplemented", "", ""]),
         ("PUT /third/a\nx-amz-copy-source: minio/a", ["NoSuchBucket", "", ""]),
     ] {
-        let code = elements(&door.ask(&signed("all", request)).await, "Code");
+        let code = elements(&endpoint.ask(&signed("all", request)).await, "Code");
         assert_eq!([code, naming.methods(), other.methods()], expected, "{request}");
     }
 }
@@ -171,8 +171,8 @@ async fn a_key_is_told_of_no_bucket_that_it_does_not_open() {
     for (buckets, of_all, of_some) in
         [(json!(["*"]), "every", "first unnamed"), (json!(["first", "second"]), "first second", "first")]
     {
-        let door = gateway(&[(&store, json!({"buckets": buckets}))]).await;
-        let listed = async |id| elements(&door.ask(&signed(id, "GET /")).await, "Name");
+        let endpoint = gateway(&[(&store, json!({"buckets": buckets}))]).await;
+        let listed = async |id| elements(&endpoint.ask(&signed(id, "GET /")).await, "Name");
         assert_eq!([listed("all").await, listed("some").await], [of_all, of_some], "{buckets}");
     }
 }
@@ -187,7 +187,7 @@ async fn the_swarm_answers_only_what_depends_on_nothing_but_the_object() {
         _ if request.target().contains("X-Amz-Signature") => request.file("ETag: \"1\"", b"shared"),
         _ => Message::new("200\nETag: \"1\"", "theirs"),
     });
-    let door = gateway(&[(&store, json!({}))]).await;
+    let endpoint = gateway(&[(&store, json!({}))]).await;
     for (request, outcome, body) in [
         ("GET /b/a", "200 stored", "shared"),
         ("GET /b/ranged\nrange: bytes=-3", "206 stored", "red"),
@@ -205,7 +205,7 @@ async fn the_swarm_answers_only_what_depends_on_nothing_but_the_object() {
         ("GET /b/untagged", "200 no-version", "theirs"),
         ("GET /b/packed", "200 varies", "theirs"),
     ] {
-        let answer = door.ask(&signed("all", request)).await;
+        let answer = endpoint.ask(&signed("all", request)).await;
         assert_eq!([answer.outcome(), answer.text()], [outcome, body], "{request}");
     }
 }
@@ -216,9 +216,9 @@ async fn a_write_to_another_region_succeeds_when_the_client_repeats_it() {
         true => Message::new("200", ""),
         false => Message::new("400\nx-amz-bucket-region: eu-west-1", ""),
     });
-    let door = gateway(&[(&store, json!({"region": "us-east-1"}))]).await;
+    let endpoint = gateway(&[(&store, json!({"region": "us-east-1"}))]).await;
     for expected in [503, 200] {
-        assert_eq!(door.ask(&signed("all", "PUT /b/a//%2B%25\n\nbody")).await.status(), expected);
+        assert_eq!(endpoint.ask(&signed("all", "PUT /b/a//%2B%25\n\nbody")).await.status(), expected);
     }
     let last = store.asked().pop().unwrap();
     assert_eq!((last.target(), last.text()), ("/b/a//%2B%25", "body".into()));
@@ -230,11 +230,11 @@ async fn each_version_is_an_object_of_its_own() {
         let version = request.target().split_once("versionId=").map_or("newest", |(_, id)| &id[..6]);
         request.file(&format!("ETag: \"{version}\""), version.as_bytes())
     });
-    let door = gateway(&[(&store, json!({"revalidateAfter": "1h"}))]).await;
+    let endpoint = gateway(&[(&store, json!({"revalidateAfter": "1h"}))]).await;
     for (query, expected) in
         [("", "newest"), ("?versionId=second", "second"), ("?versionId=oldest", "oldest"), ("", "newest")]
     {
-        let answer = door.ask(&signed("all", &format!("GET /b/a{query}"))).await;
+        let answer = endpoint.ask(&signed("all", &format!("GET /b/a{query}"))).await;
         assert_eq!(answer.text(), expected);
         assert!(!answer.head.contains("bypass"), "{}", answer.head);
     }
@@ -247,8 +247,8 @@ async fn a_client_that_knows_of_a_newer_object_ends_the_head_that_was_kept() {
     let store = store(move |_| {
         Message::new(&format!("200\nETag: {}\nDate: Thu, 01 Jan 2015 00:00:00 GMT", current.lock()), "a")
     });
-    let door = gateway(&[(&store, json!({"revalidateAfter": "1h"}))]).await;
-    let first = door.ask(&signed("all", "HEAD /b/a")).await;
+    let endpoint = gateway(&[(&store, json!({"revalidateAfter": "1h"}))]).await;
+    let first = endpoint.ask(&signed("all", "HEAD /b/a")).await;
     assert!(!first.head.contains("2015"), "clients set their clocks by it: {}", first.head);
     assert_eq!(store.methods(), "HEAD");
     *tag.lock() = "\"new\"";
@@ -258,7 +258,7 @@ async fn a_client_that_knows_of_a_newer_object_ends_the_head_that_was_kept() {
         ("HEAD /b/a", "\"new\"", "HEAD"),
         ("HEAD /b/a", "\"new\"", ""),
     ] {
-        let answer = door.ask(&signed("all", request)).await;
+        let answer = endpoint.ask(&signed("all", request)).await;
         assert_eq!((answer.header("etag"), &*store.methods()), (Some(expected), asked), "{request}");
     }
 }
@@ -266,7 +266,7 @@ async fn a_client_that_knows_of_a_newer_object_ends_the_head_that_was_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_is_refused_never_reaches_the_store_whole() {
     let store = store(|_| Message::new("200", ""));
-    let door = gateway(&[(&store, json!({}))]).await;
+    let endpoint = gateway(&[(&store, json!({}))]).await;
     let of_other = format!("x-amz-content-sha256: {}", "0".repeat(64));
     let deletion = |bytes| format!("<Delete><Object><Key>{}</Key></Object></Delete>", "k".repeat(bytes));
     for (request, code, asked) in [
@@ -282,7 +282,7 @@ async fn a_body_that_is_refused_never_reaches_the_store_whole() {
         ),
         (format!("POST /b?delete=\n\n{}", deletion(200_000)), "", "POST"),
     ] {
-        let answer = door.ask(&signed("all", &request)).await;
+        let answer = endpoint.ask(&signed("all", &request)).await;
         assert_eq!([elements(&answer, "Code"), store.methods()], [code, asked], "{request:.120}");
     }
 }

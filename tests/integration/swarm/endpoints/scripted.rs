@@ -150,20 +150,24 @@ async fn serve(mut stream: BufReader<TcpStream>, script: impl Fn(&Message) -> Me
 }
 
 /// A node that reaches origins on loopback, with one address for its doors.
-pub struct Door {
+pub struct Endpoint {
     pub address: SocketAddr,
     pub peer: Peer,
     _cluster: Cluster,
 }
 
-impl Door {
+impl Endpoint {
     /// `sections` are those of `mirror`, `proxy`, `hub` and `s3` that are open, as in peer.yaml but without `listen`.
     pub async fn open(sections: Value) -> Self {
         Self::open_with(sections, |_| {}).await
     }
 
     pub async fn open_with(mut sections: Value, change: impl FnOnce(&mut Config)) -> Self {
-        sections.as_object_mut().unwrap().values_mut().for_each(|door| door["listen"] = "127.0.0.1:0".into());
+        sections
+            .as_object_mut()
+            .unwrap()
+            .values_mut()
+            .for_each(|endpoint| endpoint["listen"] = "127.0.0.1:0".into());
         let Config { mirror, proxy, hub, s3, .. } = serde_json::from_value(sections).unwrap();
         let set = |config: &mut Config| {
             (config.mirror, config.proxy, config.hub, config.s3) = (mirror, proxy, hub, s3);

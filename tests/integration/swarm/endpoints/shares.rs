@@ -121,7 +121,7 @@ async fn a_connection_is_free_when_its_peer_dies_and_nobody_waits_for_a_schedule
 
 /// From the origin, and then from a peer that has all of it.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_files_of_an_application_share_its_rate_through_either_door() {
+async fn the_files_of_an_application_share_its_rate_through_either_endpoint() {
     let site = Site::start().await;
     serve_distinct(&site, ["a.bin", "b.bin"].map(String::from), 4 * MIB);
     let limited = applications(json!([{"name": "batch", "rate": "4MiB"}]));

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::{ClusterConfig, ClusterSecret, Identity, incoming_with_door};
+use crate::{ClusterConfig, ClusterSecret, Identity, incoming_with_join};
 
 /// Admits whoever has shown its key.
 struct Lax {
@@ -28,7 +28,7 @@ impl Registrar for Lax {
 }
 
 /// A door of such a component of that cluster; who comes through it is counted as a member.
-async fn door(secret: &ClusterSecret, component: Component) -> (String, Arc<Lax>, Arc<AtomicUsize>) {
+async fn join_endpoint(secret: &ClusterSecret, component: Component) -> (String, Arc<Lax>, Arc<AtomicUsize>) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, secret.expose()).unwrap();
     let config = ClusterConfig { secret_file: file.path().into(), ..ClusterConfig::default() };
@@ -38,7 +38,7 @@ async fn door(secret: &ClusterSecret, component: Component) -> (String, Arc<Lax>
     let lax = Arc::new(Lax { identity: identity.clone(), asked: AtomicUsize::new(0) });
     let members = Arc::new(AtomicUsize::new(0));
     let counted = members.clone();
-    tokio::spawn(incoming_with_door(listener, identity, Some(lax.clone())).for_each(move |_| {
+    tokio::spawn(incoming_with_join(listener, identity, Some(lax.clone())).for_each(move |_| {
         counted.fetch_add(1, Ordering::Relaxed);
         async {}
     }));
@@ -46,7 +46,7 @@ async fn door(secret: &ClusterSecret, component: Component) -> (String, Arc<Lax>
 }
 
 async fn knock(address: &str, secret: &ClusterSecret) -> Stream {
-    let connector = TlsConnector::from(Arc::new(door_client(&[secret.public()]).unwrap()));
+    let connector = TlsConnector::from(Arc::new(join_client(&[secret.public()]).unwrap()));
     let (name, socket) = (Component::Manager.name(), TcpStream::connect(address).await.unwrap());
     Stream::tls(connector.connect(name.try_into().unwrap(), Socket::new(socket)).await.unwrap(), None)
 }
@@ -54,7 +54,7 @@ async fn knock(address: &str, secret: &ClusterSecret) -> Stream {
 #[tokio::test]
 async fn an_application_counts_with_its_own_key_on_its_own_connection() {
     let secret = ClusterSecret::generate();
-    let (address, lax, members) = door(&secret, Component::Manager).await;
+    let (address, lax, members) = join_endpoint(&secret, Component::Manager).await;
     let (key, other) = (HostKey::generate(), HostKey::generate());
     let earlier = challenge(&knock(&address, &secret).await).unwrap();
     for (signer, replayed, is_heard) in
@@ -82,11 +82,11 @@ async fn a_token_is_shown_to_the_manager_of_its_cluster_alone() {
     let token: JoinToken = JoinToken::generate(secret.public()).expose().parse().unwrap();
     let others = [(&ClusterSecret::generate(), Component::Manager), (&secret, Component::Seed)];
     for (secret, component) in others {
-        let (address, lax, _) = door(secret, component).await;
+        let (address, lax, _) = join_endpoint(secret, component).await;
         let joined = join(&address, &token, "node", HostKey::generate()).await;
         assert!(matches!(joined, Err(JoinError::Unreachable(..))) && lax.asked.load(Ordering::Relaxed) == 0);
     }
-    let (address, ..) = door(&secret, Component::Manager).await;
+    let (address, ..) = join_endpoint(&secret, Component::Manager).await;
     let file = join(&address, &token, "node", HostKey::generate()).await.unwrap();
     assert!(ClusterFile::parse(&file.expose()).unwrap() == file && !file.expose().contains(&secret.expose()));
     assert!(ClusterFile::parse(&(file.expose() + &secret.expose())).is_err(), "one or the other");
