@@ -262,8 +262,8 @@ impl Width {
         self.peak_bytes_per_second =
             sample.bytes_per_second.max(self.peak_bytes_per_second * (1.0 - NEAR_PEAK.1));
         match self.phase {
-            Phase::Trying(trial) if trial.direction == Direction::Wider => self.judge_wider(trial, now),
-            Phase::Trying(trial) => self.judge_narrower(trial, now),
+            Phase::Trying(trial) if trial.direction == Direction::Wider => self.assess_wider(trial, now),
+            Phase::Trying(trial) => self.assess_narrower(trial, now),
             Phase::Resting { since, until, bytes_per_second, next } => {
                 let has_dropped = now >= since + REST.0 && sample.bytes_per_second * 2.0 < bytes_per_second;
                 let has_room = now >= since + REST.0
@@ -333,7 +333,7 @@ impl Width {
         self.phase = Phase::Trying(Trial::new(direction, connections, before, now));
     }
 
-    fn judge_wider(&mut self, mut trial: Trial, now: Duration) {
+    fn assess_wider(&mut self, mut trial: Trial, now: Duration) {
         let spread = self.last.busy / trial.before.busy.max(1.0);
         // The sender or the reader does not use the new connections yet. They cost nothing meanwhile, and get no credit for a rise.
         if spread < CHANGED && self.last.busy < SATURATED * self.connections as f64 {
@@ -351,7 +351,7 @@ impl Width {
         let gain = trial.count(self.last);
         self.phase = Phase::Trying(trial);
         if self.limits.has_long_requests {
-            return self.judge_long_requests(trial, gain, spread, now);
+            return self.assess_long_requests(trial, gain, spread, now);
         }
         if gain >= GAIN && gain >= LINEAR * spread && spread >= CLEARLY_CHANGED {
             return self.widen_again(now);
@@ -364,7 +364,7 @@ impl Width {
     }
 
     /// Widens while each connection keeps its rate, and then tries only as many as the limit needs.
-    fn judge_long_requests(&mut self, trial: Trial, gain: f64, spread: f64, now: Duration) {
+    fn assess_long_requests(&mut self, trial: Trial, gain: f64, spread: f64, now: Duration) {
         let (earlier, is_over) =
             (self.full_rate_each.filter(|_| self.rest == REST.0), trial.samples == TRIAL_SAMPLES);
         let full_rate_each = trial.before.each().max(earlier.unwrap_or(0.0));
@@ -393,7 +393,7 @@ impl Width {
         self.begin(Direction::Wider, now);
     }
 
-    fn judge_narrower(&mut self, mut trial: Trial, now: Duration) {
+    fn assess_narrower(&mut self, mut trial: Trial, now: Duration) {
         let kept = if trial.direction == Direction::Needed { KEPT_BY_NEEDED } else { KEPT };
         let has_fallen = self.limits.has_long_requests
             && self.last.bytes_per_second < trial.before.bytes_per_second * kept.0;

@@ -73,7 +73,7 @@ fn compare_renumbered(tree: &Tree, device: &File) {
     }
 }
 
-fn judge(built: &Built) {
+fn verify(built: &Built) {
     let (bootstrap, device) = (&built.index.bootstrap, &built.store.device);
     fsck(bootstrap, device);
     if is_root(Extent::Part) {
@@ -87,7 +87,7 @@ fn judge(built: &Built) {
 #[test]
 fn the_kernel_shows_what_the_tar_holds() {
     for compression in [Compression::Gzip, Compression::Zstd, Compression::None] {
-        judge(&build_with(&tar(&every_kind()), compression, &BuildOptions::default()).unwrap());
+        verify(&build_with(&tar(&every_kind()), compression, &BuildOptions::default()).unwrap());
     }
 }
 
@@ -105,7 +105,7 @@ fn the_kernel_shows_what_is_large() {
     );
     items.push(Item::file("after the sparse one", "content"));
     let built = build(&tar(&items)).unwrap();
-    judge(&built);
+    verify(&built);
     if is_root(Extent::Part) {
         let mounted = Mounted::erofs(&built.index.bootstrap, &built.store.device);
         let sparse = File::open(mounted.path().join("sparse")).unwrap();
@@ -117,7 +117,7 @@ fn the_kernel_shows_what_is_large() {
 
 #[test]
 fn the_kernel_shows_a_layer_without_entries() {
-    judge(&build(&tar(&[])).unwrap());
+    verify(&build(&tar(&[])).unwrap());
 }
 
 #[test]

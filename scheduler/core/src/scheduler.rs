@@ -246,7 +246,7 @@ impl Scheduler {
 
     fn tick(&mut self, now: Duration) -> Vec<Action> {
         self.end_quarantines(now);
-        let mut actions = self.judge_claims(now);
+        let mut actions = self.assess_claims(now);
         actions.extend(self.due_probes(now));
         while let Some((_, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now) {
             self.deadlines.pop_first();

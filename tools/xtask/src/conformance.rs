@@ -72,10 +72,10 @@ pub fn run(names: &[String]) -> Result<ExitCode> {
     let names = if names.is_empty() { known.clone() } else { names.iter().map(String::as_str).collect() };
     let chosen = names.into_iter().map(|name| Ok((name, find(name)?))).collect::<Result<Vec<_>>>()?;
     prepare()?;
-    let judge = |name: &str, group: &Group| {
+    let run_group = |name: &str, group: &Group| {
         run::step(name, || group.install().and_then(|()| script(group.directory, name)))
     };
-    let failed: Vec<_> = chosen.iter().filter(|(name, group)| judge(name, group).is_err()).collect();
+    let failed: Vec<_> = chosen.iter().filter(|(name, group)| run_group(name, group).is_err()).collect();
     failed.iter().for_each(|(name, _)| eprintln!("FAILED cargo xtask conformance {name}"));
     println!("{} passed, {} failed", chosen.len() - failed.len(), failed.len());
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -149,7 +149,7 @@ impl Import {
     }
 
     /// Decides who fetches each share until the next check. This peer always keeps its own.
-    pub fn judge_shares(&mut self, progress: &[Progress]) {
+    pub fn assess_shares(&mut self, progress: &[Progress]) {
         let fastest = progress.iter().map(|share| share.in_zone).max().unwrap_or_default().max(1);
         let others = self.shares.iter_mut().zip(progress).enumerate().filter(|(at, _)| *at != self.place);
         for (_, (share, progress)) in others {
@@ -166,7 +166,7 @@ impl Import {
     }
 
     /// Turns to the reserve when the sources have stood still, and back as soon as they have something for this peer.
-    pub fn judge_sources(&mut self, have_grown: bool) {
+    pub fn assess_sources(&mut self, have_grown: bool) {
         let has_asked = std::mem::take(&mut self.has_asked_source);
         self.uses_reserve = !has_asked && (self.uses_reserve || !have_grown);
     }

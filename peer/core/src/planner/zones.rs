@@ -110,8 +110,8 @@ impl Planner {
         let check = ImportCheck { at: now, lacking: nearby.importable(state), at_sources };
         let Some(import) = state.zone.as_mut().and_then(|zone| zone.import.as_mut()) else { return };
         if let Some((progress, have_grown)) = verdict {
-            import.judge_shares(&progress);
-            import.judge_sources(have_grown);
+            import.assess_shares(&progress);
+            import.assess_sources(have_grown);
         }
         import.last_check = Some(check);
     }

@@ -188,17 +188,17 @@ impl Access {
             return Vec::new();
         }
         let lifetime = self.parts.config.proof_lifetime;
-        let judge = move |(layer, names): (Arc<Layer>, Vec<Content>)| {
-            let judged = |name: Content| {
+        let assess = move |(layer, names): (Arc<Layer>, Vec<Content>)| {
+            let assessed = |name: Content| {
                 let is_unchecked = unchecked.contains(&name);
                 Candidate::read(&layer, name, is_unchecked, lifetime)
             };
-            let mut names: Vec<_> = names.into_iter().map(judged).collect();
+            let mut names: Vec<_> = names.into_iter().map(assessed).collect();
             names.sort_by_key(|candidate| candidate.standing);
             Private { layer, names }
         };
         // It fails only when this peer stops.
-        match tokio::task::spawn_blocking(move || wanted.into_iter().map(judge).collect()).await {
+        match tokio::task::spawn_blocking(move || wanted.into_iter().map(assess).collect()).await {
             Ok(layers) => layers,
             Err(_) => std::future::pending().await,
         }

@@ -285,13 +285,13 @@ mod tests {
             ("content-length: 4", "", Err("method")),
             ("upgrade: websocket", "", Err("method")),
         ] {
-            let judge = || {
+            let assess = || {
                 is_anybodys(&headers(asked))?;
                 let head =
                     Head::of(StatusCode::OK, headers(&format!("etag: \"1\"|content-length: 9|{answered}")))?;
                 head.suits(&headers(asked)).map(|()| head.fresh_for.as_secs())
             };
-            assert_eq!(judge(), expected.map_err(Bypass), "{asked} -> {answered}");
+            assert_eq!(assess(), expected.map_err(Bypass), "{asked} -> {answered}");
         }
     }
 }

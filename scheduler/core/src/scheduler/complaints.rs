@@ -76,7 +76,7 @@ impl Scheduler {
     }
 
     /// A denied claim that still stands is a lie.
-    pub(super) fn judge_claims(&mut self, now: Duration) -> Vec<Action> {
+    pub(super) fn assess_claims(&mut self, now: Duration) -> Vec<Action> {
         let mut begun = Vec::new();
         while let Some(Denial { report, task, claim }) = self.peers.quarantine.take_due_denial(now) {
             if self.claim(&report.about, task) == Some(claim) {

@@ -28,7 +28,7 @@ fn run<R: Rules>(seed: u64, faults: &[Fault]) -> Result<(), (Finding, String)> {
         }
         world.tick(&mut random)
     });
-    outcome.and_then(|()| world.judge()).map_err(|finding| (finding, world.log.join("\n")))
+    outcome.and_then(|()| world.verify()).map_err(|finding| (finding, world.log.join("\n")))
 }
 
 fn check(seed: u64) {

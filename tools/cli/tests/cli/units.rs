@@ -41,12 +41,12 @@ fn systemd_takes_every_unit_and_finds_them_as_sealed_as_they_can_be() {
         let said = String::from_utf8_lossy(&verified.stderr);
         assert!(verified.status.success() && said.is_empty(), "{name}: {said}");
         let threshold = format!("--threshold={exposure}");
-        let Some(judged) = systemd_analyze(&["security", "--offline=yes", "--no-pager", &threshold, copy])
+        let Some(assessed) = systemd_analyze(&["security", "--offline=yes", "--no-pager", &threshold, copy])
         else {
             return;
         };
-        let said = String::from_utf8_lossy(&judged.stdout);
-        assert!(judged.status.success(), "{name} is more exposed than {exposure} tenths:\n{said}");
+        let said = String::from_utf8_lossy(&assessed.stdout);
+        assert!(assessed.status.success(), "{name} is more exposed than {exposure} tenths:\n{said}");
     }
 }
 

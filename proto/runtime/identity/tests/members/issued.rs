@@ -46,9 +46,9 @@ async fn a_certificate_has_expired_when_the_own_clock_and_the_managers_last_word
         (3651, Some(3650), true),
     ];
     for (ends, heard, is_good) in table {
-        let (judge, other) = (host(&[1], false), joined(ends).0);
-        judge.identity.hear(Bulletin { as_of_ms: heard.map(in_days), ..Bulletin::default() }).await;
-        for (client, server) in [(&other, &judge), (&judge, &other)] {
+        let (verifier, other) = (host(&[1], false), joined(ends).0);
+        verifier.identity.hear(Bulletin { as_of_ms: heard.map(in_days), ..Bulletin::default() }).await;
+        for (client, server) in [(&other, &verifier), (&verifier, &other)] {
             assert_eq!(meet(client, server, Component::Scheduler).await.is_ok(), is_good, "{ends} {heard:?}");
         }
     }
@@ -56,23 +56,24 @@ async fn a_certificate_has_expired_when_the_own_clock_and_the_managers_last_word
 
 #[tokio::test]
 async fn a_revoked_host_loses_the_connections_that_it_has_whoever_has_dialled() {
-    for judge_dials in [false, true] {
-        let (judge, (other, key)) = (host(&[1], false), joined(1));
-        let (client, server) = if judge_dials { (&judge, &other) } else { (&other, &judge) };
+    for verifier_dials in [false, true] {
+        let (verifier, (other, key)) = (host(&[1], false), joined(1));
+        let (client, server) = if verifier_dials { (&verifier, &other) } else { (&other, &verifier) };
         let listener = TcpListener::bind((HERE, 0)).await.unwrap();
         let dial = || TcpStream::connect(listener.local_addr().unwrap());
         let accepting = async { server.identity.accept(listener.accept().await.unwrap().0).await.unwrap().0 };
         let (near, far) = tokio::join!(client.identity.connect(Component::Scheduler, dial), accepting);
-        let (mut judges, mut others) = if judge_dials { (near.unwrap(), far) } else { (far, near.unwrap()) };
+        let (mut verifiers, mut others) =
+            if verifier_dials { (near.unwrap(), far) } else { (far, near.unwrap()) };
         for (revoked, is_cut) in [(HostKey::generate(), false), (key, true)] {
-            judge
+            verifier
                 .identity
                 .hear(Bulletin { revoked: Some([revoked.public()].into()), ..Bulletin::default() })
                 .await;
             others.write_u8(WORD).await.unwrap();
             others.flush().await.unwrap();
-            let read = tokio::time::timeout(Duration::from_secs(60), judges.read_u8()).await.unwrap();
-            assert_eq!((read.is_err(), judges.write_u8(WORD).await.is_err()), (is_cut, is_cut));
+            let read = tokio::time::timeout(Duration::from_secs(60), verifiers.read_u8()).await.unwrap();
+            assert_eq!((read.is_err(), verifiers.write_u8(WORD).await.is_err()), (is_cut, is_cut));
             assert_eq!(meet(client, server, Component::Scheduler).await.is_err(), is_cut);
         }
     }
@@ -80,9 +81,9 @@ async fn a_revoked_host_loses_the_connections_that_it_has_whoever_has_dialled() 
 
 #[tokio::test]
 async fn a_word_that_may_have_come_unencrypted_does_not_count() {
-    let (judge, (other, key)) = (host(&[1], true), joined(1));
-    judge.identity.hear(Bulletin { revoked: Some([key.public()].into()), ..Bulletin::default() }).await;
-    let caller = meet(&other, &judge, Component::Scheduler).await.unwrap();
+    let (verifier, (other, key)) = (host(&[1], true), joined(1));
+    verifier.identity.hear(Bulletin { revoked: Some([key.public()].into()), ..Bulletin::default() }).await;
+    let caller = meet(&other, &verifier, Component::Scheduler).await.unwrap();
     assert!(caller.may_be_named("joined") && !caller.may_be_named("other"));
 }
 

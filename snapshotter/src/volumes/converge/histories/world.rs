@@ -227,7 +227,7 @@ impl<R: Rules> World<R> {
     }
 
     /// After all faults have ended. A pod whose version is gone cannot work, but must have been told.
-    pub fn judge(&self) -> Result<(), Finding> {
+    pub fn verify(&self) -> Result<(), Finding> {
         let is_lost = !self.origin.has_revisions && self.pin.is_some() && self.pod.knows_of_change;
         let server =
             self.mounted.map(|at| &self.servers[at]).filter(|server| server.takes_keys && !server.is_dead);

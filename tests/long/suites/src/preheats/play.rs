@@ -92,7 +92,7 @@ impl Player<'_> {
     fn preheat(&mut self, request: &Request, dead: Option<Process>) -> Result<()> {
         let must_succeed = dead.is_none() && self.is_feasible(request);
         let command = self.site.d7y(&self.words(request, dead))?;
-        self.judge(request, &command, must_succeed, dead)
+        self.verify(request, &command, must_succeed, dead)
     }
 
     fn preheat_during(&mut self, fault: Fault, request: &Request) -> Result<()> {
@@ -113,7 +113,7 @@ impl Player<'_> {
         if command.ended().is_some() || !has_begun()? || self.site.is_warm(SLOW, apps)? {
             println!("    the slow node did not hold the request open");
             self.site.set_slow(false)?;
-            self.judge(request, &command, must_succeed, None)?;
+            self.verify(request, &command, must_succeed, None)?;
             return self.impose(fault);
         }
         self.claim(request);
@@ -126,11 +126,11 @@ impl Player<'_> {
             self.claim(request);
             return command.wait(2 * DEADLINE).map(drop);
         }
-        self.judge(request, &command, must_succeed, None)
+        self.verify(request, &command, must_succeed, None)
     }
 
     /// Waits for the command. `absent` was dead before the command started.
-    fn judge(
+    fn verify(
         &mut self,
         request: &Request,
         command: &Daemon,
