@@ -46,7 +46,7 @@ pub use peer::event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, Sessi
 pub use peer::opening::{Opening, Refusal, Sign, Step};
 pub use peer::readers::ReaderId;
 pub use peer::seeds::{Seed, Seeds};
-pub use pieces::owed::Unwanted;
+pub use pieces::hedged::Unwanted;
 pub use pieces::spans::Supplier;
 pub use plan::{Lease, Parent, ParentId, Plan, Zoning};
 pub use planner::supplied::{SpanAction, SpanRead};

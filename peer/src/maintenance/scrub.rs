@@ -28,18 +28,18 @@ pub struct Scrubber {
     store: Arc<Store>,
     settings: watch::Receiver<ScrubConfig>,
     /// Data that the disk lost and nobody gave: no more than the layers have chunks.
-    owed: Vec<Owed>,
+    pending_repairs: Vec<PendingRepair>,
     asked: Instant,
 }
 
-struct Owed {
+struct PendingRepair {
     layer: Weak<Layer>,
     chunks: Vec<u32>,
 }
 
 impl Scrubber {
     pub fn new(services: Arc<Services>, store: Arc<Store>, settings: watch::Receiver<ScrubConfig>) -> Self {
-        Self { services, store, settings, owed: Vec::new(), asked: Instant::now() }
+        Self { services, store, settings, pending_repairs: Vec::new(), asked: Instant::now() }
     }
 
     pub async fn run(mut self) {
@@ -64,7 +64,7 @@ impl Scrubber {
                 let again = self.asked + self.services.origin_fallback_after * ASK_AGAIN;
                 tokio::select! {
                     () = rest(&mut self.settings, began, Duration::MAX) => break,
-                    () = tokio::time::sleep_until(again), if !self.owed.is_empty() => {}
+                    () = tokio::time::sleep_until(again), if !self.pending_repairs.is_empty() => {}
                 }
                 self.ask_again().await;
             }
@@ -73,10 +73,12 @@ impl Scrubber {
 
     /// At its time, one layer after the other.
     async fn ask_again(&mut self) {
-        if self.owed.is_empty() || self.asked.elapsed() < self.services.origin_fallback_after * ASK_AGAIN {
+        if self.pending_repairs.is_empty()
+            || self.asked.elapsed() < self.services.origin_fallback_after * ASK_AGAIN
+        {
             return;
         }
-        for Owed { layer, mut chunks } in std::mem::take(&mut self.owed) {
+        for PendingRepair { layer, mut chunks } in std::mem::take(&mut self.pending_repairs) {
             let Some(layer) = layer.upgrade().filter(|layer| self.store.holds(layer)) else {
                 continue;
             };
@@ -133,13 +135,13 @@ impl Scrubber {
         let Err(error) = self.services.engine.downloader.refetch(layer, lost).await else { return };
         tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download damaged chunks again");
         chunks.retain(|number| !layer.readable().get(*number));
-        if self.owed.is_empty() {
+        if self.pending_repairs.is_empty() {
             self.asked = Instant::now();
         }
         let layer = Arc::downgrade(layer);
-        match self.owed.iter_mut().find(|owed| owed.layer.ptr_eq(&layer)) {
-            Some(owed) => owed.chunks.extend(chunks),
-            None => self.owed.push(Owed { layer, chunks }),
+        match self.pending_repairs.iter_mut().find(|pending_repairs| pending_repairs.layer.ptr_eq(&layer)) {
+            Some(pending_repairs) => pending_repairs.chunks.extend(chunks),
+            None => self.pending_repairs.push(PendingRepair { layer, chunks }),
         }
     }
 
@@ -151,8 +153,8 @@ impl Scrubber {
             rest(&mut self.settings, began, Duration::ZERO).await;
             return;
         }
-        let owed = Duration::from_secs_f64(bytes as f64 / rate as f64);
-        tokio::time::sleep(owed.saturating_sub(began.elapsed())).await;
+        let pending_repairs = Duration::from_secs_f64(bytes as f64 / rate as f64);
+        tokio::time::sleep(pending_repairs.saturating_sub(began.elapsed())).await;
     }
 }
 

@@ -150,8 +150,8 @@ impl Questions {
             let asked = asked.get_mut(chunk).filter(|asked| asked.cancelled < asked.times);
             asked.map(|asked| asked.cancelled = asked.times).is_some()
         };
-        let owed: Vec<u32> = chunks.iter().copied().filter(|chunk| cancel(chunk)).collect();
-        (!owed.is_empty()).then_some((number, owed))
+        let unanswered: Vec<u32> = chunks.iter().copied().filter(|chunk| cancel(chunk)).collect();
+        (!unanswered.is_empty()).then_some((number, unanswered))
     }
 
     /// The event that a frame makes; nothing while more parts have to come. `header` is as it arrived, and `payload` is decoded.

@@ -145,8 +145,8 @@ impl Client {
     /// Takes back what was asked for of these chunks and has not come. What the parent does not send any more comes as
     /// [`Event::TakenBack`].
     pub fn cancel(&self, pack: PackId, chunks: &[u32]) {
-        let Some((stream, owed)) = self.questions.lock().cancel(pack, chunks) else { return };
-        for batch in owed.chunks(GET_BATCH) {
+        let Some((stream, unanswered)) = self.questions.lock().cancel(pack, chunks) else { return };
+        for batch in unanswered.chunks(GET_BATCH) {
             let payload = encode_numbers(batch);
             // A connection that does not take it brings the chunks in vain.
             let _ = self.send.try_send(frame(Header::new(Kind::Cancel, stream, 0, payload.len()), &payload));

@@ -93,7 +93,7 @@ pub enum TaskEvent {
     /// These pieces are wanted, and no reader waits.
     Wanted(Lane, Vec<u32>),
     /// An image of this node lacks some of it, and the disk has room. Repeated every [`COMPLETION_EVERY`](crate::policy::COMPLETION_EVERY).
-    Owed,
+    Incomplete,
     /// A reader waits for these pieces, none of which is on the disk.
     Read { reader: ReaderId, lane: Lane, pieces: Vec<u32> },
     /// The same of a reader that will take all pieces behind them in their order. Those are [`Self::Wanted`] in the same lane.

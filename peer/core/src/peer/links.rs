@@ -35,7 +35,7 @@ struct Doubt {
     /// The address from which the last rotten piece came.
     address: Arc<str>,
     /// Good pieces that the peer owes for the rotten ones.
-    owes: u32,
+    good_pieces_due: u32,
     /// Rotten ones since the last good one.
     in_a_row: u32,
     last: Moment,
@@ -124,7 +124,7 @@ impl Links {
         if !self.doubts.is_empty()
             && let Some(doubt) = self.links.get(&id).and_then(|link| self.doubts.get_mut(&link.peer))
         {
-            (doubt.owes, doubt.in_a_row) = (doubt.owes.saturating_sub(1), 0);
+            (doubt.good_pieces_due, doubt.in_a_row) = (doubt.good_pieces_due.saturating_sub(1), 0);
         }
     }
 
@@ -134,16 +134,16 @@ impl Links {
         let is_last = self.links.len() == 1;
         self.doubts.retain(|_, doubt| now.since(doubt.last) < QUARANTINE);
         let Some(link) = self.links.get(&id) else { return false };
-        let first = || Doubt { address: link.address.clone(), owes: 0, in_a_row: 0, last: now };
+        let first = || Doubt { address: link.address.clone(), good_pieces_due: 0, in_a_row: 0, last: now };
         let doubt = self.doubts.entry(link.peer.clone()).or_insert_with(first);
         (doubt.address, doubt.last) = (link.address.clone(), now);
-        doubt.owes = doubt.owes.saturating_add(GOOD_FOR_A_LIE);
+        doubt.good_pieces_due = doubt.good_pieces_due.saturating_add(GOOD_FOR_A_LIE);
         doubt.in_a_row = doubt.in_a_row.saturating_add(1);
         if doubt.in_a_row < LIAR || is_last {
             return false;
         }
         // It pays by being left alone.
-        doubt.owes = 0;
+        doubt.good_pieces_due = 0;
         let names = [link.address.clone(), link.peer.clone()];
         self.left_alone.extend(names.map(|name| (name, now + QUARANTINE)));
         true
@@ -163,7 +163,7 @@ impl Links {
     /// True when a parent is to be asked only for pieces that no other has: its disk is corrupt in several places, or it lies.
     pub fn is_doubted(&self, id: ParentId) -> bool {
         let doubt = self.links.get(&id).and_then(|link| self.doubts.get(&link.peer));
-        doubt.is_some_and(|doubt| doubt.owes > (LIES - 1) * GOOD_FOR_A_LIE)
+        doubt.is_some_and(|doubt| doubt.good_pieces_due > (LIES - 1) * GOOD_FOR_A_LIE)
     }
 
     /// True when a peer will not be dialled for longer than a restart takes, so that its pieces cannot be counted on.

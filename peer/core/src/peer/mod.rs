@@ -8,10 +8,10 @@ mod agenda;
 pub(crate) mod directory;
 mod downloads;
 pub(crate) mod event;
+mod incomplete;
 pub(crate) mod links;
 pub(crate) mod opening;
 mod origin;
-mod owed;
 mod parents;
 pub(crate) mod readers;
 mod reads;
@@ -87,7 +87,7 @@ struct Task {
     bound: BTreeMap<ParentId, parents::Binding>,
     spans: SpanTable,
     downloads: downloads::Downloads,
-    owed: Option<owed::OwedLayer>,
+    incomplete: Option<incomplete::IncompleteLayer>,
     /// This seed has left the origin to a node once.
     has_passed_lease: bool,
 }
@@ -212,7 +212,7 @@ impl Core {
             TaskEvent::Absent(pieces) => self.absent(id, &pieces),
             TaskEvent::Engaged => self.seek(id),
             TaskEvent::Wanted(lane, pieces) => self.want(id, lane, pieces),
-            TaskEvent::Owed => self.owed(id),
+            TaskEvent::Incomplete => self.incomplete(id),
             TaskEvent::Stopped => self.stop(id),
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
             TaskEvent::Download { reader, lane, pieces } => self.download(id, reader, lane, pieces),

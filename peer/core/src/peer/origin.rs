@@ -85,7 +85,7 @@ impl Core {
         }
         // The wait of an incomplete image never ends, and is older than its readers. They get their own time for a holder to return.
         let goes_on = |id| {
-            self.tasks.get(&id).is_some_and(|task| task.owed.is_some())
+            self.tasks.get(&id).is_some_and(|task| task.incomplete.is_some())
                 && oldest.get(&id).is_none_or(|since| now.since(*since) < self.policy.timeout)
         };
         for (id, failure) in self.cases.given_up(now, goes_on) {

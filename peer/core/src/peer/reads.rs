@@ -47,9 +47,9 @@ impl Core {
 
     /// Ends the download of a task's missing pieces, unless it is owed, read, or being read from its origin again. The next request resumes it.
     pub(super) fn stop(&mut self, id: TaskId) {
-        let is_owed = self.tasks.get(&id).is_some_and(|task| task.owed.is_some());
+        let is_incomplete = self.tasks.get(&id).is_some_and(|task| task.incomplete.is_some());
         let is_read = self.readers.pieces(id).next().is_some();
-        if !(is_owed || is_read || self.runs.contains_key(&id)) {
+        if !(is_incomplete || is_read || self.runs.contains_key(&id)) {
             self.let_go(id);
         }
     }

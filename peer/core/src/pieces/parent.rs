@@ -43,7 +43,7 @@ pub(crate) struct Parent {
     /// The time at which readers stopped waiting for it, if it has delivered nothing since.
     stalled_at: Option<Moment>,
     /// And it has not said a word since.
-    owes_a_word: bool,
+    must_answer: bool,
     /// It has sent rotten pieces, and is asked only for what nobody else has.
     pub doubted: bool,
 }
@@ -140,7 +140,7 @@ impl Parent {
 
     /// Readers ask others.
     pub fn is_left_by_readers(&mut self, now: Moment) {
-        (self.stalled_at, self.owes_a_word) = (Some(now), true);
+        (self.stalled_at, self.must_answer) = (Some(now), true);
     }
 
     /// True when readers left it a moment ago.
@@ -150,7 +150,7 @@ impl Parent {
 
     /// True when readers have waited for [`HANGS_IF_SILENT`] and the parent has been silent throughout.
     pub fn is_silent(&mut self, now: Moment) -> bool {
-        if !self.is_urgent() && !self.owes_a_word {
+        if !self.is_urgent() && !self.must_answer {
             self.silent_since = None;
             return false;
         }
@@ -166,7 +166,7 @@ impl Parent {
 
     /// The parent answered, if only that it has nothing.
     pub fn answered(&mut self) {
-        (self.late_since, self.silent_since, self.owes_a_word) = (None, None, false);
+        (self.late_since, self.silent_since, self.must_answer) = (None, None, false);
     }
 
     pub fn delivered(&mut self, lane: Lane, bytes: u64, since: Moment, now: Moment) {

@@ -31,8 +31,8 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 use self::choice::{Choice, Terms, choose};
 use crate::disk::disk_waits::DiskBacklog;
 use crate::pieces::hedge::Hedge;
+use crate::pieces::hedged::Hedged;
 use crate::pieces::link_speed::LinkSpeed;
-use crate::pieces::owed::Owed;
 use crate::pieces::parent::{Parent, guess};
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::tasks::{TaskNumber, Tasks, interleave_demands};
@@ -93,7 +93,7 @@ pub struct Planner {
     crowd_until: Option<Moment>,
     speed: LinkSpeed,
     hedge: Hedge,
-    owed: Owed,
+    hedged: Hedged,
     disk: Option<DiskBacklog>,
     /// While the disk is behind: the next moment at which each lane may request one window.
     trickle_at: [Moment; Lane::COUNT],
@@ -114,7 +114,7 @@ impl Planner {
     pub fn remove_task(&mut self, task: TaskId) {
         let Some(id) = self.tasks.id(task) else { return };
         self.requeue(|(of, _), _| *of == id);
-        self.owed.forget_task(id, task);
+        self.hedged.forget_task(id, task);
         self.tasks.remove(task);
     }
 
@@ -133,7 +133,7 @@ impl Planner {
         self.hanging.remove(&parent);
         self.unanswered.take_if(|(parents, _)| parents.remove(&parent) && parents.is_empty());
         self.tasks.iter_mut().for_each(|task| task.remove_holder(parent));
-        self.owed.forget_parent(parent);
+        self.hedged.forget_parent(parent);
         self.requeue(|_, flight| flight.parent == parent);
     }
 
@@ -251,7 +251,7 @@ impl Planner {
         }
         self.hedge.arrived(state.weight(piece));
         let flight = self.in_flight.remove(&(id, piece));
-        self.owed.arrived(id, task, piece, flight.map(|flight| flight.parent));
+        self.hedged.arrived(id, task, piece, flight.map(|flight| flight.parent));
         if let Some(flight) = flight
             && let Some(parent) = self.parents.get_mut(&flight.parent)
         {

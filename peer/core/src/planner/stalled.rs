@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use d7y_types::{Lane, Moment};
 
 use super::{InFlight, ParentId, Planner};
-use crate::pieces::owed::Unwanted;
+use crate::pieces::hedged::Unwanted;
 use crate::pieces::parent::Parent;
 use crate::pieces::tasks::TaskNumber;
 use crate::policy::{GIVEN_UP, HANGS_IF_LATE, OVERDUE, STALL_LOOKS};
@@ -13,13 +13,13 @@ use crate::policy::{GIVEN_UP, HANGS_IF_LATE, OVERDUE, STALL_LOOKS};
 impl Planner {
     /// Pieces that have come, and that these parents were asked for as well. The one that sent a piece is among them.
     pub fn take_unwanted(&mut self) -> Unwanted {
-        self.owed.take_unwanted()
+        self.hedged.take_unwanted()
     }
 
     /// Has a piece asked of somebody else, while its parent may still send it.
     pub(super) fn ask_another(&mut self, id: TaskNumber, piece: u32) {
         if let Some(flight) = self.in_flight.get(&(id, piece)) {
-            self.owed.note(id, piece, flight.parent);
+            self.hedged.note(id, piece, flight.parent);
         }
         self.put_back(id, piece);
     }
@@ -42,12 +42,12 @@ impl Planner {
                 && parent
                     .is_some_and(|parent| parent.stalls(now) && now.since(flight.since) >= parent.timeout())
         };
-        let owed = self.in_flight.iter().filter(|(_, flight)| waits(flight));
-        let mut owed: Vec<_> = owed.map(|(key, flight)| (*key, flight.parent)).collect();
-        owed.sort_unstable();
-        owed.retain(|((task, piece), from)| self.may_ask_another(*task, *piece, *from, now));
+        let hedged = self.in_flight.iter().filter(|(_, flight)| waits(flight));
+        let mut hedged: Vec<_> = hedged.map(|(key, flight)| (*key, flight.parent)).collect();
+        hedged.sort_unstable();
+        hedged.retain(|((task, piece), from)| self.may_ask_another(*task, *piece, *from, now));
         // Backwards, so that the first is the first again.
-        for ((task, piece), from) in owed.into_iter().rev() {
+        for ((task, piece), from) in hedged.into_iter().rev() {
             self.parents.entry(from).and_modify(|parent| parent.is_left_by_readers(now));
             self.ask_another(task, piece);
         }

@@ -6,7 +6,7 @@ use d7y_types::Sha256Digest;
 use d7y_types::rendezvous::NameHash;
 
 use super::*;
-use crate::pieces::owed::Unwanted;
+use crate::pieces::hedged::Unwanted;
 use crate::policy::{GIVEN_UP, HANGS, HANGS_IF_SILENT, STALL, TWICE};
 
 const TASK: TaskId = Sha256Digest([7; 32]);
@@ -453,7 +453,7 @@ fn what_the_last_one_owes_is_asked_of_another_when_nothing_else_is_left() {
         rig.asked().into_iter().map(|(parent, _, pieces)| (parent, pieces[0])).collect::<Vec<_>>()
     };
     let first = asked(&mut rig);
-    let [(NODE, owed), (ParentId(3), other)] = first[..] else { panic!("{first:?}") };
+    let [(NODE, hedged), (ParentId(3), other)] = first[..] else { panic!("{first:?}") };
     rig.now += Duration::from_millis(10);
     rig.planner.arrived(TASK, other, rig.now);
     let [(ParentId(3), last)] = asked(&mut rig)[..] else { panic!("the one that is left") };
@@ -461,7 +461,7 @@ fn what_the_last_one_owes_is_asked_of_another_when_nothing_else_is_left() {
     rig.planner.arrived(TASK, last, rig.now);
     assert_eq!(asked(&mut rig), []);
     rig.now += Duration::from_millis(250);
-    assert_eq!(asked(&mut rig), [(ParentId(3), owed)]);
+    assert_eq!(asked(&mut rig), [(ParentId(3), hedged)]);
 }
 
 /// Rotten pieces cost a little, and what it alone has cost a reader most of a minute.

@@ -20,10 +20,10 @@ mod handovers;
 #[path = "../../../../tests/sim/src/incident.rs"]
 #[allow(dead_code, reason = "the simulator uses the rest")]
 mod incident;
+mod incomplete;
 mod liars;
 mod origins;
 mod outages;
-mod owed;
 mod parents;
 mod several_tasks;
 mod spans;

@@ -58,7 +58,7 @@ enum Cue {
     Opening(String),
     Table,
     /// The check of incomplete images, which repeats itself.
-    Owed,
+    Incomplete,
     /// A first read goes on, and so many bytes have come.
     Intake(u64),
     OriginRead(Result<(), OpenFailure>),
@@ -213,7 +213,7 @@ impl Stage {
             ["has", "another", "image"] => self.tell(TaskEvent::Renewed),
             ["has", "an", "image"] => {
                 self.later(SOON, TaskEvent::Wanted(Lane::Background, (0..PIECES).collect()));
-                self.cue(SOON, Cue::Owed);
+                self.cue(SOON, Cue::Incomplete);
             }
             ["is", "starting"] => self.feed(Event::StartsEnd(self.now + Duration::from_secs(2))),
             ["has", "no", "room"] => self.is_full = true,
@@ -312,11 +312,11 @@ impl Stage {
                 }
                 self.tell(TaskEvent::Arrived { piece, from, arrival });
             }
-            Cue::Owed => {
+            Cue::Incomplete => {
                 if !self.is_full {
-                    self.tell(TaskEvent::Owed);
+                    self.tell(TaskEvent::Incomplete);
                 }
-                self.cue(COMPLETION_EVERY, Cue::Owed);
+                self.cue(COMPLETION_EVERY, Cue::Incomplete);
             }
             Cue::Opening(name) => self.open_at(&name),
             Cue::Intake(bytes) => self.take_in(bytes),

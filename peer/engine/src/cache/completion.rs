@@ -178,7 +178,7 @@ impl Completer {
     async fn check_all(&self, watched: &mut HashMap<TaskId, Watched>) -> Vec<Incomplete> {
         let (missing, mut before) = (self.missing(), std::mem::take(watched));
         if missing.is_empty() {
-            self.store.budget().set_owed(0);
+            self.store.budget().set_incomplete_bytes(0);
             return Vec::new();
         }
         let store = self.store.clone();
@@ -207,15 +207,20 @@ impl Completer {
             incomplete.push(self.report(&content, &mut state, shortage));
             watched.insert(task, Watched { checked: now, ..state });
         }
-        self.store.budget().set_owed(if self.is_enabled() { all_room_bytes - room_bytes } else { 0 });
+        self.store.budget().set_incomplete_bytes(if self.is_enabled() {
+            all_room_bytes - room_bytes
+        } else {
+            0
+        });
         incomplete
     }
 
     /// The incomplete layers, each with the part that the store has.
     fn missing(&self) -> Vec<(Content, Option<Arc<Layer>>)> {
         if self.parts.config.seed {
-            let owed = self.store.layers().into_iter().filter(|layer| self.is_owed_by_seed(layer));
-            return owed.map(|layer| (layer.reference().clone(), Some(layer))).collect();
+            let incomplete =
+                self.store.layers().into_iter().filter(|layer| self.is_incomplete_at_seed(layer));
+            return incomplete.map(|layer| (layer.reference().clone(), Some(layer))).collect();
         }
         let layers = self.layers.lock();
         // `Store::layer` would count as a use, and keep the tables of idle layers in memory.
@@ -228,7 +233,7 @@ impl Completer {
 
     /// A layer with spans is read by range when it is wanted, so its gaps cost the registry no further copy. The compressed frames
     /// of an older layer may come out differently when they are rebuilt, and would then be downloaded again and again.
-    fn is_owed_by_seed(&self, layer: &Layer) -> bool {
+    fn is_incomplete_at_seed(&self, layer: &Layer) -> bool {
         layer.is_uncompressed()
             && !(layer.has_spans() || layer.is_writing())
             && layer.missing_chunks() > 0
@@ -253,7 +258,7 @@ impl Completer {
         if shortage.is_some() || state.completion.is_paused(now) {
             return;
         }
-        downloader.fetcher().tell(task, TaskEvent::Owed).await;
+        downloader.fetcher().tell(task, TaskEvent::Incomplete).await;
         if let Some(failure) = downloader.fetcher().origin_failure(task, state.checked).await {
             // The chunks that did arrive are kept. No image waits for a seed, and it may have no login, so it soon pauses for long.
             state.completion.note_failure(failure.code, self.parts.config.seed, now);

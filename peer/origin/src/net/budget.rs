@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::error::{OriginError, Wait};
 
 /// A peer may owe this part of a second's bytes, and asks for them from half of that on: the answer comes while it reads on.
-const OWED_PART: u64 = 50;
+const DEBT_PART: u64 = 50;
 /// With more budgets than this, those of idle repositories are forgotten.
 const MAX_BUDGETS: usize = 1024;
 
@@ -52,7 +52,7 @@ struct Ledger {
     taken: Expenses,
     requests: VecDeque<oneshot::Sender<BudgetTurn>>,
     downloads: VecDeque<oneshot::Sender<BudgetTurn>>,
-    owed_bytes: u64,
+    debt_bytes: u64,
     connections: u64,
 }
 
@@ -127,7 +127,7 @@ impl BudgetTurns {
     pub fn holds_back(&self) -> bool {
         self.hosts.lock().values().filter(|host| !OriginBudget::is_of_repository(&host.name)).any(|host| {
             let state = host.state.lock();
-            !state.requests.is_empty() || !state.downloads.is_empty() || state.owed_bytes > state.may_owe()
+            !state.requests.is_empty() || !state.downloads.is_empty() || state.debt_bytes > state.max_debt()
         })
     }
 
@@ -248,7 +248,7 @@ impl HostTurns {
             served.extend(line.drain(..count).map(|waiter| (waiter, expense)));
             state.connections += if expense == Expense::Download { count as u64 } else { 0 };
         }
-        state.owed_bytes = state.owed_bytes.saturating_sub(counts[Expense::Byte]);
+        state.debt_bytes = state.debt_bytes.saturating_sub(counts[Expense::Byte]);
         drop(state);
         for (waiter, expense) in served {
             drop(waiter.send(BudgetTurn { host: self.clone(), expense }));
@@ -275,12 +275,12 @@ impl Ledger {
         Some(self.limit.as_ref()?.bytes_per_second?.get())
     }
 
-    fn may_owe(&self) -> u64 {
-        self.rate().map_or(u64::MAX, |rate| rate / OWED_PART)
+    fn max_debt(&self) -> u64 {
+        self.rate().map_or(u64::MAX, |rate| rate / DEBT_PART)
     }
 
     fn demand(&self) -> Option<BudgetDemand> {
-        let waiting = Expenses([self.requests.len() as u64, self.downloads.len() as u64, self.owed_bytes]);
+        let waiting = Expenses([self.requests.len() as u64, self.downloads.len() as u64, self.debt_bytes]);
         self.limit.as_ref().map(|_| BudgetDemand {
             taken: self.taken,
             waiting,
@@ -294,11 +294,11 @@ impl BudgetTurn {
     pub async fn until_paid(&self) {
         loop {
             let (paid, began) = (self.host.paid.notified(), Instant::now());
-            let owes_too_much = {
+            let exceeds_max_debt = {
                 let state = self.host.state.lock();
-                state.owed_bytes > state.may_owe()
+                state.debt_bytes > state.max_debt()
             };
-            if !owes_too_much {
+            if !exceeds_max_debt {
                 return;
             }
             paid.await;
@@ -308,8 +308,8 @@ impl BudgetTurn {
 
     pub fn received(&self, bytes: usize) {
         let mut state = self.host.state.lock();
-        state.owed_bytes += state.rate().map_or(0, |_| bytes as u64);
-        let is_due = state.owed_bytes > state.may_owe() / 2;
+        state.debt_bytes += state.rate().map_or(0, |_| bytes as u64);
+        let is_due = state.debt_bytes > state.max_debt() / 2;
         drop(state);
         if is_due {
             self.host.tell();

@@ -54,8 +54,8 @@ impl Budget {
     }
 
     /// Sets the bytes that incomplete images will still take.
-    pub fn set_owed(&self, bytes: u64) {
-        self.owed_bytes.store(bytes, Ordering::Relaxed);
+    pub fn set_incomplete_bytes(&self, bytes: u64) {
+        self.incomplete_bytes.store(bytes, Ordering::Relaxed);
     }
 
     fn admit(&self, task: Sha256Digest, bytes: u64) -> Result<Reservation, NoSpace> {
@@ -75,8 +75,8 @@ impl Budget {
 
     /// Evicts idle cache until `bytes` are free besides those that are reserved or owed. The task `last` is evicted after all others.
     fn clear_disk(&self, bytes: u64, last: Sha256Digest) -> bool {
-        let owed = self.owed_bytes.load(Ordering::Relaxed);
-        let wanted = bytes.saturating_add(self.reservations.on_own_disk()).saturating_add(owed);
+        let incomplete_bytes = self.incomplete_bytes.load(Ordering::Relaxed);
+        let wanted = bytes.saturating_add(self.reservations.on_own_disk()).saturating_add(incomplete_bytes);
         let mut free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
         if free < wanted && wanted - free <= self.evictable_bytes() {
             let (_evicting, which) = (self.evicting.lock(), self.lets_go(Shortage::Disk));

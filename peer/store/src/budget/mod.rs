@@ -75,7 +75,7 @@ pub struct Budget {
     /// Held from a check of the free space until its reservation is made. Taken before `evicting`.
     admitting: Mutex<()>,
     /// The bytes that incomplete images will still take.
-    owed_bytes: AtomicU64,
+    incomplete_bytes: AtomicU64,
     evicted_layers: AtomicU64,
     lacked_room: AtomicU64,
     /// The bytes in the directory besides layers.
@@ -103,7 +103,7 @@ impl Budget {
             refused_other: AtomicBool::new(false),
             reservations: reservations::Reservations::default(),
             admitting: Mutex::default(),
-            owed_bytes: AtomicU64::new(0),
+            incomplete_bytes: AtomicU64::new(0),
             evicted_layers,
             lacked_room,
             beside_bytes,

@@ -63,9 +63,9 @@ fn a_blob_for_containerd_comes_after_images_and_before_the_cache() {
     let held = || [of_image, copy, other].map(|task| store.layers().iter().any(|it| it.digest() == task));
 
     assert!(budget.reserve_at(to, copy, 50 * MIB).is_none());
-    budget.set_owed(40 * MIB);
+    budget.set_incomplete_bytes(40 * MIB);
     assert!(budget.reserve_at(to, copy, 10 * MIB).is_none(), "an image needs the space");
-    budget.set_owed(0);
+    budget.set_incomplete_bytes(0);
     assert_eq!(held(), [true; 3], "nothing is evicted in vain");
 
     let _first = budget.reserve_at(to, copy, 25 * MIB).unwrap();

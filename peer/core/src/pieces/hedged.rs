@@ -11,13 +11,13 @@ use crate::plan::ParentId;
 pub type Unwanted = BTreeMap<(ParentId, TaskId), Vec<u32>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Owed {
+pub(crate) struct Hedged {
     /// The parents that were asked for a piece before the latest one, and may still send it.
     by: BTreeSet<(TaskNumber, u32, ParentId)>,
     unwanted: Unwanted,
 }
 
-impl Owed {
+impl Hedged {
     /// Somebody else is asked for the piece as well.
     pub fn note(&mut self, id: TaskNumber, piece: u32, parent: ParentId) {
         self.by.insert((id, piece, parent));

@@ -8,7 +8,7 @@ const PULLED: &str = "node
     0 ms me has an image";
 
 #[test]
-fn owed_pieces_that_the_disk_refused_are_fetched_again() {
+fn incomplete_pieces_that_the_disk_refused_are_fetched_again() {
     play(&format!(
         "{PULLED}
         0 ms me has no room
@@ -19,21 +19,21 @@ fn owed_pieces_that_the_disk_refused_are_fetched_again() {
 }
 
 #[test]
-fn owed_pieces_arrive_beside_a_container_that_never_stops_reading() {
+fn incomplete_pieces_arrive_beside_a_container_that_never_stops_reading() {
     let reads: String = (0..40).map(|second| format!("{} ms me reads 3\n", second * 1000)).collect();
     let (first, rest) = reads.split_at(reads.find("29000").unwrap());
     play(&format!("{PULLED}\n{first} at most 0 times has all\n{rest} by 39000 ms has all"));
 }
 
 #[test]
-fn owed_pieces_wait_for_a_stream_of_starts_but_not_for_ever() {
+fn incomplete_pieces_wait_for_a_stream_of_starts_but_not_for_ever() {
     let second = |second| format!("{} ms me is starting\n", second * 1000);
     let (first, rest): (String, String) = ((0..29).map(second).collect(), (29..40).map(second).collect());
     play(&format!("{PULLED}\n{first} at most 0 times has all\n{rest} by 39000 ms has all"));
 }
 
 #[test]
-fn owed_pieces_that_no_peer_holds_come_from_the_origin() {
+fn incomplete_pieces_that_no_peer_holds_come_from_the_origin() {
     play(&format!(
         "{PULLED}
         0 ms seed-0 has 0 to 4
@@ -44,7 +44,7 @@ fn owed_pieces_that_no_peer_holds_come_from_the_origin() {
 }
 
 #[test]
-fn owed_pieces_back_off_in_an_outage_and_a_later_reader_does_not_wait_for_that() {
+fn incomplete_pieces_back_off_in_an_outage_and_a_later_reader_does_not_wait_for_that() {
     for after in ["by 4201000 ms has all", "3600000 ms me reads 3\nby 3601000 ms serves 3"] {
         play(&format!(
             "{PULLED}
@@ -59,7 +59,7 @@ fn owed_pieces_back_off_in_an_outage_and_a_later_reader_does_not_wait_for_that()
 }
 
 #[test]
-fn owed_layer_that_the_origin_lacks_leaves_a_reader_its_own_wait() {
+fn incomplete_layer_that_the_origin_lacks_leaves_a_reader_its_own_wait() {
     play(&format!(
         "{PULLED}
         0 ms seed-0 has 0 to 0
@@ -73,7 +73,7 @@ fn owed_layer_that_the_origin_lacks_leaves_a_reader_its_own_wait() {
 }
 
 #[test]
-fn owed_pieces_arrive_when_the_origin_has_them_again() {
+fn incomplete_pieces_arrive_when_the_origin_has_them_again() {
     for refusal in [404, 401] {
         play(&format!(
             "{PULLED}

@@ -8,7 +8,7 @@ use crate::policy::YIELDS_TIMES;
 
 /// The state of one such layer.
 #[derive(Debug)]
-pub(super) struct OwedLayer {
+pub(super) struct IncompleteLayer {
     since: Moment,
     /// The moment at which it moved to the lane of preheats.
     promoted: Option<Moment>,
@@ -17,19 +17,20 @@ pub(super) struct OwedLayer {
 }
 
 impl Core {
-    pub(super) fn owed(&mut self, id: TaskId) {
+    pub(super) fn incomplete(&mut self, id: TaskId) {
         let (now, policy, is_unheld) = (self.now, self.policy, self.lacks_holders(id, Lane::Background));
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        let owed = task.owed.get_or_insert(OwedLayer { since: now, promoted: None, next_renewal: now });
+        let incomplete =
+            task.incomplete.get_or_insert(IncompleteLayer { since: now, promoted: None, next_renewal: now });
         let stands = now.since(task.last_piece) >= policy.timeout;
-        let is_urgent = (stands && is_unheld) || now.since(owed.since) >= policy.timeout * YIELDS_TIMES;
-        let is_promoted_now = is_urgent && owed.promoted.is_none();
+        let is_urgent = (stands && is_unheld) || now.since(incomplete.since) >= policy.timeout * YIELDS_TIMES;
+        let is_promoted_now = is_urgent && incomplete.promoted.is_none();
         if is_promoted_now {
-            owed.promoted = Some(now);
+            incomplete.promoted = Some(now);
         }
-        let (waits_since, pieces) = (owed.promoted.map(|at| at.max(task.last_piece)), 0..task.len);
-        if is_promoted_now || (stands && now >= owed.next_renewal) {
-            owed.next_renewal = now + policy.timeout;
+        let (waits_since, pieces) = (incomplete.promoted.map(|at| at.max(task.last_piece)), 0..task.len);
+        if is_promoted_now || (stands && now >= incomplete.next_renewal) {
+            incomplete.next_renewal = now + policy.timeout;
             let lane = if waits_since.is_some() { Lane::Preheat } else { Lane::Background };
             self.want(id, lane, pieces.collect());
         }
