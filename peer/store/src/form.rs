@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, copy_file_range, memfd_create};
 
 use crate::bitmap::Bitmap;
-use crate::claims;
 use crate::error::StoreError;
+use crate::unverified;
 
 #[derive(Debug)]
 pub(crate) struct Form {
@@ -21,7 +21,7 @@ pub(crate) struct Form {
     pub file: Arc<File>,
     pub bits: Bitmap,
     /// Counts for nothing until it is hashed.
-    pub claims: Bitmap,
+    pub unverified: Bitmap,
     /// The kernel lets one thread write to a file at a time, and the others would spin there.
     writing: Mutex<()>,
     /// No byte is written from this offset on.
@@ -59,12 +59,13 @@ impl Form {
         let bits_name = bits_of(name);
         let bits = Bitmap::load(open(&bits_name)?, chunks.len() as u32);
         let bits = bits.map_err(StoreError::io(directory.join(&bits_name)))?;
-        let claims = claims::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
-        Ok(Self::new(name, open(name)?, bits, claims))
+        let unverified =
+            unverified::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
+        Ok(Self::new(name, open(name)?, bits, unverified))
     }
 
-    fn new(name: &'static str, file: File, bits: Bitmap, claims: Bitmap) -> Self {
-        Self { name, file: Arc::new(file), bits, claims, writing: Mutex::default(), end: u64::MAX.into() }
+    fn new(name: &'static str, file: File, bits: Bitmap, unverified: Bitmap) -> Self {
+        Self { name, file: Arc::new(file), bits, unverified, writing: Mutex::default(), end: u64::MAX.into() }
     }
 
     /// An empty device of which nothing lasts.
@@ -95,12 +96,12 @@ impl Form {
 
     /// True when the piece is here, or said to be.
     pub fn may_have(&self, number: u32) -> bool {
-        self.bits.get(number) || self.claims.get(number)
+        self.bits.get(number) || self.unverified.get(number)
     }
 
     /// Sets the bit of what was just written; true when its bytes are to be counted: neither bit nor claim stood for them.
     pub fn vouch(&self, number: u32) -> io::Result<bool> {
-        let counted = self.claims.clear(number)?;
+        let counted = self.unverified.clear(number)?;
         Ok(self.bits.set(number)? && !counted)
     }
 
@@ -110,7 +111,7 @@ impl Form {
             self.bits.set(number)?;
         }
         // Whoever wrote the piece meanwhile has taken the claim.
-        Ok(self.claims.clear(number)? && !is_valid)
+        Ok(self.unverified.clear(number)? && !is_valid)
     }
 
     pub fn path(&self, directory: &Path) -> PathBuf {

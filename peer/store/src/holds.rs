@@ -1,7 +1,7 @@
-//! [`Holds`]: the table of all claims on tasks. A claim delays or prevents a task's eviction, and may reserve a size for it.
+//! [`Holds`]: the table of all holds on tasks. A hold delays or prevents a task's eviction, and may reserve a size for it.
 //!
-//! A task need not be in the store to have claims. Pins and keep times are also on disk (`budget/pins.rs`). The owners of the other
-//! claims renew them after a restart. Only the mark of `d7y task pin` is not here, because it is deleted with its task (`retained`).
+//! A task need not be in the store to have holds. Pins and keep times are also on disk (`budget/pins.rs`). The owners of the other
+//! holds renew them after a restart. Only the mark of `d7y task pin` is not here, because it is deleted with its task (`retained`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ pub(crate) type Sizes = HashMap<TaskId, u64>;
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     /// No other lock is taken while this one is held.
-    claims: Mutex<HashMap<TaskId, Vec<TaskClaim>>>,
+    by_task: Mutex<HashMap<TaskId, Vec<TaskHold>>>,
     last_id: AtomicU64,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TaskClaim {
+pub(crate) struct TaskHold {
     pub owner: Owner,
     /// The end in seconds since 1970.
     pub until: Option<u64>,
@@ -51,7 +51,7 @@ pub(crate) enum Owner {
     Followers,
 }
 
-/// The order of eviction: lower ranks go first. A task has the highest rank of its claims.
+/// The order of eviction: lower ranks go first. A task has the highest rank of its holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
     Cache,
@@ -63,7 +63,7 @@ pub(crate) enum Rank {
     InUse,
 }
 
-/// The claims of one volume or running preheat. They end when this is dropped.
+/// The holds of one volume or running preheat. They end when this is dropped.
 #[derive(Debug)]
 pub struct Hold {
     holds: Arc<Holds>,
@@ -71,77 +71,77 @@ pub struct Hold {
 }
 
 impl Holds {
-    /// Adds claims for the owner that `owner` makes of a new id.
+    /// Adds holds for the owner that `owner` makes of a new id.
     pub fn hold(self: &Arc<Self>, owner: impl FnOnce(u64) -> Owner, sizes: &Sizes) -> Hold {
         let owner = owner(self.last_id.fetch_add(1, Ordering::Relaxed));
-        let claims = sizes.iter().map(|(task, bytes)| (*task, TaskClaim { bytes: *bytes, ..owner.into() }));
-        self.replace(|it| it == owner, claims);
+        let holds = sizes.iter().map(|(task, bytes)| (*task, TaskHold { bytes: *bytes, ..owner.into() }));
+        self.replace(|it| it == owner, holds);
         Hold { holds: self.clone(), owner }
     }
 
     /// Replaces the tasks of one owner, and returns the earlier ones.
     pub fn set(&self, owner: Owner, tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskId> {
-        let claims: Vec<_> = tasks.into_iter().map(|task| (task, owner.into())).collect();
-        self.replace(|it| it == owner, claims)
+        let holds: Vec<_> = tasks.into_iter().map(|task| (task, owner.into())).collect();
+        self.replace(|it| it == owner, holds)
     }
 
-    /// Replaces the claims of these owners in one step, and returns the tasks that they had.
+    /// Replaces the holds of these owners in one step, and returns the tasks that they had.
     pub fn replace(
         &self,
         is_replaced: impl Fn(Owner) -> bool,
-        new: impl IntoIterator<Item = (TaskId, TaskClaim)>,
+        new: impl IntoIterator<Item = (TaskId, TaskHold)>,
     ) -> Vec<TaskId> {
-        let (mut all, mut before) = (self.claims.lock(), Vec::new());
-        all.retain(|task, claims| {
-            before.extend(claims.extract_if(.., |claim| is_replaced(claim.owner)).map(|_| *task));
-            !claims.is_empty()
+        let (mut all, mut before) = (self.by_task.lock(), Vec::new());
+        all.retain(|task, holds| {
+            before.extend(holds.extract_if(.., |hold| is_replaced(hold.owner)).map(|_| *task));
+            !holds.is_empty()
         });
-        new.into_iter().for_each(|(task, claim)| all.entry(task).or_default().push(claim));
+        new.into_iter().for_each(|(task, hold)| all.entry(task).or_default().push(hold));
         before
     }
 
-    pub fn change(&self, task: TaskId, change: impl FnMut(&mut TaskClaim)) {
-        self.claims.lock().get_mut(&task).into_iter().flatten().for_each(change);
+    pub fn change(&self, task: TaskId, change: impl FnMut(&mut TaskHold)) {
+        self.by_task.lock().get_mut(&task).into_iter().flatten().for_each(change);
     }
 
-    /// The task's claims that have not ended.
-    pub fn on(&self, task: TaskId) -> impl Iterator<Item = TaskClaim> + use<> {
-        self.claims.lock().get(&task).cloned().into_iter().flatten().filter(TaskClaim::lasts)
+    /// The task's holds that have not ended.
+    pub fn on(&self, task: TaskId) -> impl Iterator<Item = TaskHold> + use<> {
+        self.by_task.lock().get(&task).cloned().into_iter().flatten().filter(TaskHold::lasts)
     }
 
-    /// The claims of these owners that have not ended.
-    pub fn of(&self, is_wanted: impl Fn(Owner) -> bool) -> Vec<(TaskId, TaskClaim)> {
-        let all = self.claims.lock();
-        let claims = all.iter().flat_map(|(task, claims)| claims.iter().map(|claim| (*task, *claim)));
-        claims.filter(|(_, claim)| is_wanted(claim.owner) && claim.lasts()).collect()
+    /// The holds of these owners that have not ended.
+    pub fn of(&self, is_wanted: impl Fn(Owner) -> bool) -> Vec<(TaskId, TaskHold)> {
+        let all = self.by_task.lock();
+        let holds = all.iter().flat_map(|(task, holds)| holds.iter().map(|hold| (*task, *hold)));
+        holds.filter(|(_, hold)| is_wanted(hold.owner) && hold.lasts()).collect()
     }
 
     /// The tasks of these owners, each with the largest size that one of them has reserved.
     pub fn sizes(&self, is_wanted: impl Fn(Owner) -> bool) -> Sizes {
         let mut sizes = Sizes::new();
-        for (task, claim) in self.of(is_wanted) {
+        for (task, hold) in self.of(is_wanted) {
             let bytes = sizes.entry(task).or_default();
-            *bytes = claim.bytes.max(*bytes);
+            *bytes = hold.bytes.max(*bytes);
         }
         sizes
     }
 
     pub fn has(&self, task: TaskId, owner: Owner) -> bool {
-        self.on(task).any(|claim| claim.owner == owner)
+        self.on(task).any(|hold| hold.owner == owner)
     }
 
     pub fn rank(&self, task: TaskId) -> Rank {
-        self.on(task).map(|claim| claim.owner.rank()).max().unwrap_or(Rank::Cache)
+        self.on(task).map(|hold| hold.owner.rank()).max().unwrap_or(Rank::Cache)
     }
 }
 
-impl TaskClaim {
+impl TaskHold {
     fn lasts(&self) -> bool {
         self.until.is_none_or(|until| until > now())
     }
 }
 
-impl From<Owner> for TaskClaim {
+impl From<Owner> for TaskHold {
     fn from(owner: Owner) -> Self {
         Self { owner, until: None, bytes: 0, refusal: None }
     }
@@ -158,7 +158,7 @@ impl Owner {
         }
     }
 
-    /// True for the claims that no other preheat may evict.
+    /// True for the holds that no other preheat may evict.
     pub fn is_lasting_preheat(self) -> bool {
         matches!(self.rank(), Rank::Kept | Rank::Pinned)
     }
@@ -171,26 +171,26 @@ impl Owner {
 impl Hold {
     /// Sets the least size that a task will have. With 0, only its stored bytes count, as when its download has ended.
     pub fn expect(&self, task: TaskId, bytes: u64) {
-        self.change(task, |claim| claim.bytes = bytes);
+        self.change(task, |hold| hold.bytes = bytes);
     }
 
     /// The shortage for which the store has refused data of the task since the last [`Self::forget_refusal`].
     pub fn refusal(&self, task: TaskId) -> Option<Shortage> {
-        self.holds.on(task).find(|claim| claim.owner == self.owner)?.refusal
+        self.holds.on(task).find(|hold| hold.owner == self.owner)?.refusal
     }
 
     pub fn forget_refusal(&self, task: TaskId) {
-        self.change(task, |claim| claim.refusal = None);
+        self.change(task, |hold| hold.refusal = None);
     }
 
     pub(crate) fn sizes(&self) -> Sizes {
         self.holds.sizes(|owner| owner == self.owner)
     }
 
-    fn change(&self, task: TaskId, change: impl Fn(&mut TaskClaim)) {
-        self.holds.change(task, |claim| {
-            if claim.owner == self.owner {
-                change(claim);
+    fn change(&self, task: TaskId, change: impl Fn(&mut TaskHold)) {
+        self.holds.change(task, |hold| {
+            if hold.owner == self.owner {
+                change(hold);
             }
         });
     }

@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
 use crate::buffer::{Backlog, Place};
-use crate::claims;
 use crate::dedup::Duplicates;
 use crate::error::StoreError;
 use crate::form::{DEVICE, Form, PACK, bits_of, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::{Table, table_hash, table_key};
+use crate::unverified;
 use crate::version::Version;
 
 mod padding;
@@ -92,7 +92,7 @@ impl Layer {
         let has_pack = !index.is_file()
             && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &signed));
         let forms: &[&str] = if has_pack { &[DEVICE, PACK] } else { &[DEVICE] };
-        let bits_damaged = claims::set_aside(directory, forms, index.chunks.len());
+        let bits_damaged = unverified::set_aside(directory, forms, index.chunks.len());
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
         let form = |name| Form::open(directory, name, &index.chunks);
         let (device, pack) = (form(DEVICE)?, has_pack.then(|| form(PACK)).transpose()?);
@@ -372,8 +372,8 @@ fn set_zero_chunks(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
 /// Refuses files that end before the data that they should hold.
 fn check_lengths(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
     let pack_bytes = |pack: &Form| {
-        let claimed = |n: &u32| pack.bits.get(*n) && chunks[*n as usize].codec != Codec::Zero;
-        let last = (0..pack.bits.len()).rev().find(claimed).map(|n| &chunks[n as usize]);
+        let is_stored = |n: &u32| pack.bits.get(*n) && chunks[*n as usize].codec != Codec::Zero;
+        let last = (0..pack.bits.len()).rev().find(is_stored).map(|n| &chunks[n as usize]);
         last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
     };
     let pack = layer.pack.iter().map(|pack| (pack, pack_bytes(pack)));

@@ -17,7 +17,6 @@ use d7y_image::{Chunk, Codec, MAX_CHUNK_BYTES};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
-use crate::claims::replace;
 use crate::disk::BOOT;
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of};
@@ -25,6 +24,7 @@ use crate::layer::Layer;
 use crate::reference::KeptReference;
 use crate::store::Store;
 use crate::uncached::Uncached;
+use crate::unverified::replace;
 
 /// One layer being scrubbed.
 #[derive(Debug)]

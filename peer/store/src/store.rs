@@ -174,7 +174,7 @@ impl Store {
     }
 
     /// Hashes a chunk that an earlier boot wrote. A node restores lost data from the chunk's frame, if that has survived.
-    pub fn verify_claimed(&self, layer: &Layer, number: u32) -> Result<(), StoreError> {
+    pub fn recheck_unverified(&self, layer: &Layer, number: u32) -> Result<(), StoreError> {
         layer.recheck().chunk(number)?;
         if !self.keeps_devices() || layer.readable().get(number) {
             return Ok(());

@@ -182,7 +182,7 @@ fn a_flip_in_any_file_is_found_after_a_restart() {
                 rig.assert_believes_no_lie(&case);
             }
             // At the first use: what is true is kept, the rest withdrawn.
-            layer.recheck().claimed().into_iter().for_each(|n| layer.recheck().chunk(n).unwrap());
+            layer.recheck().unverified().into_iter().for_each(|n| layer.recheck().chunk(n).unwrap());
             layer.recheck().end().unwrap();
             rig.scrub();
             // A lost copy of a bit looks as a kill in the middle of setting it; of the boot's name nothing is known.
@@ -197,7 +197,7 @@ fn a_bit_that_one_copy_made_up_is_counted_at_once() {
     for name in ["device.bits", "pack.bits"] {
         let rig = Rig::new(noise(), 2).restart(|layer| flip(&layer.join(name), 0));
         assert_eq!(rig.damaged(), 1, "{name}");
-        assert_eq!(rig.layer().unwrap().recheck().claimed(), [0, 1, 3], "{name}: hashed before it counts");
+        assert_eq!(rig.layer().unwrap().recheck().unverified(), [0, 1, 3], "{name}: hashed before it counts");
         rig.assert_believes_no_lie(name);
     }
 }
@@ -216,8 +216,12 @@ fn what_only_one_copy_has_is_hashed_and_no_damage() {
         });
         let rig = rig.restart(|_| {});
         let layer = rig.layer().unwrap();
-        assert_eq!((layer.recheck().claimed(), rig.damaged()), (vec![0, 1, 3], 0), "claims survive a kill");
-        layer.recheck().claimed().into_iter().for_each(|n| layer.recheck().chunk(n).unwrap());
+        assert_eq!(
+            (layer.recheck().unverified(), rig.damaged()),
+            (vec![0, 1, 3], 0),
+            "claims survive a kill"
+        );
+        layer.recheck().unverified().into_iter().for_each(|n| layer.recheck().chunk(n).unwrap());
         rig.assert_whole("confirmed");
     }
 }

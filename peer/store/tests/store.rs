@@ -188,7 +188,7 @@ fn a_new_boot_withdraws_what_the_disk_lost() {
     let zeros = vec![false, false, true, false];
     assert_eq!(bits(&layer), [zeros.clone(), zeros], "no other process may read what was not confirmed");
     assert_eq!(layer.kept_bytes(), kept, "it takes its space all the same");
-    assert_eq!(layer.recheck().claimed(), [0, 1, 3]);
+    assert_eq!(layer.recheck().unverified(), [0, 1, 3]);
 
     layer.recheck().chunk(0).unwrap();
     assert_eq!(bits(&layer), [vec![true, false, true, false], vec![true, false, true, false]]);
@@ -202,7 +202,7 @@ fn a_new_boot_withdraws_what_the_disk_lost() {
 }
 
 #[test]
-fn claims_outlive_kills_and_crashes_until_they_are_settled() {
+fn unverified_chunks_outlive_kills_and_crashes_until_they_are_settled() {
     let fixture = fixture(1);
     let (directory, store) = new_store(1 << 30);
     let path = commit(&store, &fixture, 4).paths().device.parent().unwrap().to_owned();
@@ -214,9 +214,9 @@ fn claims_outlive_kills_and_crashes_until_they_are_settled() {
         layer
     };
     again(&[0]);
-    assert_eq!(again(&[]).recheck().claimed(), [1, 3], "after a kill");
+    assert_eq!(again(&[]).recheck().unverified(), [1, 3], "after a kill");
     crash(&path, "one more boot");
-    assert_eq!(again(&[]).recheck().claimed(), [0, 1, 3], "after a crash nothing is sure");
+    assert_eq!(again(&[]).recheck().unverified(), [0, 1, 3], "after a crash nothing is sure");
     // Killed in the middle of setting the bits aside.
     crash(&path, "yet another boot");
     fs::remove_file(path.join("device.bits")).unwrap();
@@ -247,7 +247,7 @@ fn a_damaged_frame_is_given_to_nobody_and_replaced() {
 
 /// What comes from the swarm before its turn is kept, counted once, and not hashed again.
 #[test]
-fn a_claimed_chunk_that_is_fetched_is_counted_once() {
+fn an_unverified_chunk_that_is_fetched_is_counted_once() {
     let fixture = fixture(1);
     let (directory, store) = new_store(1 << 30);
     let layer = commit(&store, &fixture, 4);
@@ -256,7 +256,7 @@ fn a_claimed_chunk_that_is_fetched_is_counted_once() {
     crash(&path, "another boot");
     let (store, layer) = reopen(&directory, &fixture);
     store.keep(&layer, 0, &fixture.frames[0], &fixture.data[0]).unwrap();
-    assert_eq!((layer.kept_bytes(), layer.recheck().claimed()), (kept, vec![1, 3]));
+    assert_eq!((layer.kept_bytes(), layer.recheck().unverified()), (kept, vec![1, 3]));
     assert!(layer.readable().get(0) && layer.frame(0).is_some());
 }
 

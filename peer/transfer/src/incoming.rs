@@ -55,7 +55,7 @@ pub(crate) struct Incoming {
 }
 
 struct Joining {
-    claim: WidthShare,
+    share: WidthShare,
     address: Arc<dyn Address>,
     not_before: Instant,
 }
@@ -97,10 +97,10 @@ impl Incoming {
 
     /// Joins connections to the server at `address` while they raise the rate. Call it before the first frame is read.
     pub fn widen(&mut self, width: &ParentWidth, address: Arc<dyn Address>) -> Arc<Traffic> {
-        let claim = WidthShare::new(width);
-        let traffic = claim.traffic.clone();
+        let share = WidthShare::new(width);
+        let traffic = share.traffic.clone();
         self.only.iter_mut().for_each(|only| only.traffic = Some(traffic.clone()));
-        self.joining = self.name.map(|_| Joining { claim, address, not_before: Instant::now() });
+        self.joining = self.name.map(|_| Joining { share, address, not_before: Instant::now() });
         traffic
     }
 
@@ -122,13 +122,13 @@ impl Incoming {
         self.decide();
         if let Some(only) = &mut self.only {
             let mut reading = std::pin::pin!(only.read_frame(silence));
-            if let Some(Joining { claim, .. }) = &mut self.joining
-                && let Some(until) = claim.busy_until()
+            if let Some(Joining { share, .. }) = &mut self.joining
+                && let Some(until) = share.busy_until()
             {
                 tokio::select! {
                     biased;
                     read = &mut reading => return read.map(|(header, payload)| Arrival::Frame(header, payload)),
-                    () = sleep_until(until) => claim.set_busy(None),
+                    () = sleep_until(until) => share.set_busy(None),
                 }
             }
             return reading.await.map(|(header, payload)| Arrival::Frame(header, payload));
@@ -151,13 +151,13 @@ impl Incoming {
     }
 
     fn bytes(&self) -> u64 {
-        self.joining.as_ref().map_or(0, |joining| joining.claim.traffic.bytes())
+        self.joining.as_ref().map_or(0, |joining| joining.share.traffic.bytes())
     }
 
     /// Joins and leaves connections as the width says.
     fn decide(&mut self) {
         let (Some(joining), Some(name)) = (&mut self.joining, self.name) else { return };
-        let Some(wanted) = joining.claim.decide(self.servers_width) else { return };
+        let Some(wanted) = joining.share.decide(self.servers_width) else { return };
         let wanted = if self.ended.is_some() { 0 } else { wanted };
         let mut staying: Vec<_> = self.members.iter_mut().filter(|member| member.stay.is_some()).collect();
         staying.iter_mut().skip(wanted).for_each(|member| member.stay = None);
@@ -177,7 +177,7 @@ impl Incoming {
         }
         for _ in 0..more {
             let leave = CancellationToken::new();
-            let (traffic, address) = (joining.claim.traffic.clone(), joining.address.clone());
+            let (traffic, address) = (joining.share.traffic.clone(), joining.address.clone());
             let join = Join { traffic, address, name, leave: leave.clone() };
             self.members.push(Member::spawn(MemberState::Dialling, Some(leave.drop_guard()), |items| {
                 join.run(items)
@@ -240,7 +240,7 @@ impl Incoming {
 
     fn count_joined(&self) -> Arrival {
         let count = self.members.iter().filter(|member| member.state == MemberState::Joined).count();
-        self.joining.iter().for_each(|joining| joining.claim.traffic.set_joined(count));
+        self.joining.iter().for_each(|joining| joining.share.traffic.set_joined(count));
         Arrival::Joined(count)
     }
 }

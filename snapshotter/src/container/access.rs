@@ -37,8 +37,8 @@ impl Containers {
         };
         // The image may have been pulled under other names since, of which containerd has said nothing.
         let asked = || SnapshotError::AccessAsked(top.reference.clone());
-        let claimants = tokio::time::timeout_at(deadline.into(), self.claimants(key, &[top.chain_id])).await;
-        let images = claimants.map_err(|_| asked())?.into_iter().flat_map(|claimants| claimants.images);
+        let owners = tokio::time::timeout_at(deadline.into(), self.owners(key, &[top.chain_id])).await;
+        let images = owners.map_err(|_| asked())?.into_iter().flat_map(|owners| owners.images);
         for source in images.flat_map(|image| image.sources) {
             let other = repository(&source.of(&top.layer));
             if !repositories.contains(&other) {

@@ -7,7 +7,6 @@
 
 mod access;
 mod calls;
-mod claims;
 mod copy;
 pub mod denied;
 mod direct_mounts;
@@ -15,6 +14,7 @@ mod guest_mounts;
 mod image_volume;
 mod init_layer;
 pub mod orphans;
+mod owners;
 mod unpack;
 
 use std::collections::{HashMap, HashSet};

@@ -87,8 +87,8 @@ impl Images {
         let search = async {
             let mut images = Vec::new();
             for namespace in differ.namespaces().await.unwrap_or_default() {
-                for claimants in resolver.claims(&namespace, &chain_ids).await.unwrap_or_default() {
-                    images.extend(claimants.images);
+                for owners in resolver.owners(&namespace, &chain_ids).await.unwrap_or_default() {
+                    images.extend(owners.images);
                 }
             }
             images
@@ -137,11 +137,11 @@ impl Images {
         let has_blob = open_blob(differ, lost.layer.digest).await.is_ok();
         for namespace in &differ.namespaces().await? {
             let names = client.list(in_namespace(namespace, ListImagesRequest::default())?).await?;
-            let claimants = resolver.claims(namespace, &[lost.chain_id]).await?.remove(0).images;
+            let owners = resolver.owners(namespace, &[lost.chain_id]).await?.remove(0).images;
             let mut has_removed = false;
             for named in names.into_inner().images {
                 let (name, target) = (named.name, named.target.unwrap_or_default());
-                if let Some(image) = resolver.lazy_image_at(namespace, &target.digest, &claimants).await
+                if let Some(image) = resolver.lazy_image_at(namespace, &target.digest, &owners).await
                     && self.is_broken(image, lost, has_blob).await
                 {
                     tracing::warn!(image = name, layer = %lost.layer.digest, "removing an image whose layer the registry has lost or damaged; its next start pulls it again");

@@ -60,7 +60,7 @@ impl Image {
 
 /// The images of a namespace that claim one chain id.
 #[derive(Debug, Default)]
-pub struct Claimants {
+pub struct Owners {
     /// The most recent first.
     pub images: Vec<Image>,
     /// There is no other: none that was built here, that is not understood, or that was not looked at.
@@ -186,22 +186,18 @@ impl Resolver {
     }
 
     /// The claimants of each chain id.
-    pub async fn claims(
-        &self,
-        namespace: &str,
-        wanted: &[Sha256Digest],
-    ) -> Result<Vec<Claimants>, Unresolved> {
+    pub async fn owners(&self, namespace: &str, wanted: &[Sha256Digest]) -> Result<Vec<Owners>, Unresolved> {
         let mut blobs = self.content.list(namespace, Some(CONFIG_LABEL), u64::MAX).await?;
         blobs.sort_by_key(|blob| std::cmp::Reverse(blob.updated));
         let are_all = blobs.len() <= MAX_SEARCHED;
-        let mut found: Vec<_> = wanted.iter().map(|_| Claimants { images: Vec::new(), are_all }).collect();
+        let mut found: Vec<_> = wanted.iter().map(|_| Owners { images: Vec::new(), are_all }).collect();
         for blob in blobs.iter().take(MAX_SEARCHED) {
-            let Some(claimed) = self.claimed_by(namespace, blob).await? else {
+            let Some(owned) = self.owned_by(namespace, blob).await? else {
                 found.iter_mut().for_each(|found| found.are_all = false);
                 continue;
             };
             for (chain_id, found) in
-                wanted.iter().copied().zip(&mut found).filter(|(id, _)| claimed.contains(id))
+                wanted.iter().copied().zip(&mut found).filter(|(id, _)| owned.contains(id))
             {
                 let hints = Hints { chain_id, manifest: None, layer: None, reference: None };
                 match self.image(namespace, blob, &hints).await {
@@ -290,7 +286,7 @@ impl Resolver {
     }
 
     /// The chain ids of a manifest's config; nothing where that is here and is not understood.
-    async fn claimed_by(
+    async fn owned_by(
         &self,
         namespace: &str,
         manifest: &BlobInfo,

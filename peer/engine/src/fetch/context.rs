@@ -79,7 +79,7 @@ impl FetchContext {
             count: layer.progress() + layer.shareable().count(),
             is_whole: if is_seed { has_all_frames } else { layer.readable().is_full() },
             has_all_frames,
-            has_unchecked: !layer.recheck().claimed().is_empty() || !layer.with_duplicates().is_empty(),
+            has_unchecked: !layer.recheck().unverified().is_empty() || !layer.with_duplicates().is_empty(),
             has_discarded: is_seed && !layer.reference().is_verbatim() && layer.has_discarded(),
         }
     }

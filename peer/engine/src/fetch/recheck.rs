@@ -26,14 +26,14 @@ impl FetchContext {
 
     /// Awaits `rest` after each turn, with the time that the turn took.
     pub async fn recheck<F: Future>(&self, layer: &Arc<Layer>, rest: impl Fn(Duration) -> F) {
-        let (claimed, missing) = (layer.recheck().claimed(), layer.missing_chunks());
-        for numbers in claimed.chunks(TURN_CHUNKS) {
+        let (unverified, missing) = (layer.recheck().unverified(), layer.missing_chunks());
+        for numbers in unverified.chunks(TURN_CHUNKS) {
             let turn = self.hashing.acquire().await.expect("never closed");
             let (began, has_work) =
-                (Instant::now(), numbers.iter().any(|number| layer.recheck().is_claimed(*number)));
+                (Instant::now(), numbers.iter().any(|number| layer.recheck().is_unverified(*number)));
             let (store, hashed) = (self.store.clone(), numbers.to_vec());
             let verify = move |layer: &Layer| {
-                hashed.into_iter().try_for_each(|number| store.verify_claimed(layer, number))
+                hashed.into_iter().try_for_each(|number| store.recheck_unverified(layer, number))
             };
             if !self.recheck_step(layer, verify).await {
                 return;
@@ -51,7 +51,7 @@ impl FetchContext {
         if layer.missing_chunks() > missing {
             tracing::warn!(layer = %layer.digest(), "cached layer data was lost in a reboot; it will be downloaded again");
         }
-        tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the cached layer data that was written before the reboot");
+        tracing::info!(layer = %layer.digest(), chunks = unverified.len(), "verified the cached layer data that was written before the reboot");
         self.announce(layer);
         if !(layer.readable().is_full() && layer.shareable().is_full()) {
             let background = self.parts.config.background && !layer.readable().is_full();

@@ -56,8 +56,7 @@ impl Budget {
 
     /// The pin or the keep time, whichever ends later.
     fn preheat_tenure(&self, task: TaskId) -> Option<Tenure> {
-        let ends =
-            self.contents.holds.on(task).map(|claim| (claim.until, matches!(claim.owner, Owner::Pin(_))));
+        let ends = self.contents.holds.on(task).map(|hold| (hold.until, matches!(hold.owner, Owner::Pin(_))));
         let (until, is_pin) = ends.max()?;
         until.map(if is_pin { Tenure::PinnedUntil } else { Tenure::KeptUntil })
     }

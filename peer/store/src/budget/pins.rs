@@ -11,7 +11,7 @@ use d7y_chassis::durable::{self, Readers};
 use d7y_types::Sha256Digest;
 
 use super::Budget;
-use crate::holds::{Owner, Sizes, TaskClaim, now};
+use crate::holds::{Owner, Sizes, TaskHold, now};
 
 /// The part of the store's limit that pins may take. In the rest, the layers of a new image must not have to evict each other.
 const MAX_PERCENT: u64 = 80;
@@ -136,9 +136,9 @@ impl Budget {
         change: impl FnOnce(&mut Ends) -> Result<(), PinError>,
     ) -> Result<(), PinError> {
         let _listing = self.listing.lock();
-        let claims = self.contents.holds.of(|owner| list.id(owner).is_some()).into_iter();
+        let holds = self.contents.holds.of(|owner| list.id(owner).is_some()).into_iter();
         let before: Ends =
-            claims.filter_map(|(task, claim)| Some(((task, list.id(claim.owner)?), claim.until?))).collect();
+            holds.filter_map(|(task, hold)| Some(((task, list.id(hold.owner)?), hold.until?))).collect();
         let mut ends = before.clone();
         change(&mut ends)?;
         if ends == before {
@@ -155,8 +155,8 @@ impl Budget {
     }
 
     fn set_list(&self, list: List, ends: Ends) {
-        let claim = |((task, id), end)| (task, TaskClaim { until: Some(end), ..(list.1)(id).into() });
-        self.contents.holds.replace(|owner| list.id(owner).is_some(), ends.into_iter().map(claim));
+        let hold = |((task, id), end)| (task, TaskHold { until: Some(end), ..(list.1)(id).into() });
+        self.contents.holds.replace(|owner| list.id(owner).is_some(), ends.into_iter().map(hold));
     }
 }
 

@@ -33,7 +33,7 @@ impl Budget {
     }
 
     pub fn is_pinned_by_preheat(&self, task: TaskId) -> bool {
-        self.contents.holds.on(task).any(|claim| matches!(claim.owner, Owner::Pin(_)))
+        self.contents.holds.on(task).any(|hold| matches!(hold.owner, Owner::Pin(_)))
     }
 
     /// True when a preheat has lacked room since the last call, and no other download has. That is no fault of the store.
@@ -44,11 +44,11 @@ impl Budget {
     }
 
     pub(super) fn running_preheats(&self, task: TaskId) -> usize {
-        self.contents.holds.on(task).filter(|claim| claim.owner.is_running_preheat()).count()
+        self.contents.holds.on(task).filter(|hold| hold.owner.is_running_preheat()).count()
     }
 
     pub(super) fn is_kept_or_pinned(&self, task: TaskId) -> bool {
-        self.contents.holds.on(task).any(|claim| claim.until.is_some())
+        self.contents.holds.on(task).any(|hold| hold.until.is_some())
     }
 
     /// True for a task that a preheat downloads, and that no image, mount or volume needs.
@@ -62,7 +62,7 @@ impl Budget {
         *self.contents.last_shortage.lock() = shortage;
         match user {
             Some(task) if self.is_only_preheated(task) => {
-                self.contents.holds.change(task, |claim| claim.refusal = Some(shortage));
+                self.contents.holds.change(task, |hold| hold.refusal = Some(shortage));
                 self.refused_preheat.store(true, Ordering::Relaxed);
             }
             Some(_) => self.refused_other.store(true, Ordering::Relaxed),

@@ -66,7 +66,7 @@ impl Budget {
         let uses = [
             (holds.has(task, Owner::Image), InUse::Image),
             (holds.has(task, Owner::Mount), InUse::Mounted),
-            (holds.on(task).any(|claim| matches!(claim.owner, Owner::Volume(_))), InUse::Volume),
+            (holds.on(task).any(|hold| matches!(hold.owner, Owner::Volume(_))), InUse::Volume),
             (self.running_preheats(task) > own_holds, InUse::RunningPreheat),
             (self.is_kept_or_pinned(task), InUse::OtherPreheat),
         ];

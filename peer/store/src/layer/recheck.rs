@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use super::Layer;
-use crate::claims;
 use crate::error::StoreError;
 use crate::form::Form;
+use crate::unverified;
 
 pub struct Recheck<'a> {
     layer: &'a Layer,
@@ -18,12 +18,12 @@ impl Layer {
 
     /// The number of chunks that are not on the device. Those that an earlier boot wrote count as present until they are hashed.
     pub fn missing_chunks(&self) -> u32 {
-        self.chunk_count().saturating_sub(self.device.bits.count() + self.device.claims.count())
+        self.chunk_count().saturating_sub(self.device.bits.count() + self.device.unverified.count())
     }
 
     /// The number of chunks that an earlier boot wrote to the device, and that are not hashed yet.
     pub fn unverified_chunks(&self) -> u32 {
-        self.device.claims.count()
+        self.device.unverified.count()
     }
 
     /// An estimate of the disk space that the missing chunks will take. Frames add about a third to the device.
@@ -35,24 +35,24 @@ impl Layer {
 }
 
 impl Recheck<'_> {
-    /// True once, when there are chunks in [`Self::claimed`]: the caller is to recheck them all.
+    /// True once, when there are chunks in [`Self::unverified`]: the caller is to recheck them all.
     pub fn begin(&self) -> bool {
         self.is_due() && !self.layer.is_rechecked.swap(true, Ordering::Relaxed)
     }
 
-    /// True while there are chunks in [`Self::claimed`].
+    /// True while there are chunks in [`Self::unverified`].
     pub fn is_due(&self) -> bool {
-        self.layer.forms().any(|form| !form.claims.is_empty())
+        self.layer.forms().any(|form| !form.unverified.is_empty())
     }
 
-    pub fn is_claimed(&self, number: u32) -> bool {
-        self.layer.forms().any(|form| form.claims.get(number))
+    pub fn is_unverified(&self, number: u32) -> bool {
+        self.layer.forms().any(|form| form.unverified.get(number))
     }
 
     /// Chunks of which an earlier boot has claimed something that is not confirmed yet.
-    pub fn claimed(&self) -> Vec<u32> {
+    pub fn unverified(&self) -> Vec<u32> {
         (0..if self.is_due() { self.layer.chunk_count() } else { 0 })
-            .filter(|n| self.is_claimed(*n))
+            .filter(|n| self.is_unverified(*n))
             .collect()
     }
 
@@ -61,7 +61,7 @@ impl Recheck<'_> {
         let mut forms = self.layer.forms();
         forms
             .try_for_each(|form| {
-                form.bits.sync().and_then(|()| claims::end(&self.layer.directory, form.name))
+                form.bits.sync().and_then(|()| unverified::end(&self.layer.directory, form.name))
             })
             .map_err(StoreError::io(&self.layer.directory))
     }
@@ -73,7 +73,7 @@ impl Recheck<'_> {
     }
 
     pub(crate) fn data(&self, number: u32) -> Result<(), StoreError> {
-        if !self.layer.device.claims.get(number) {
+        if !self.layer.device.unverified.get(number) {
             return Ok(());
         }
         let chunk = self.layer.chunk(number)?;
@@ -81,7 +81,7 @@ impl Recheck<'_> {
     }
 
     pub(crate) fn frame(&self, number: u32) -> Result<(), StoreError> {
-        let Some(pack) = self.layer.pack.as_ref().filter(|pack| pack.claims.get(number)) else {
+        let Some(pack) = self.layer.pack.as_ref().filter(|pack| pack.unverified.get(number)) else {
             return Ok(());
         };
         let chunk = self.layer.chunk(number)?;

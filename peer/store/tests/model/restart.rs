@@ -41,8 +41,8 @@ impl World {
         self.open();
         for layer in self.store().layers() {
             if layer.recheck().begin() {
-                let claimed = layer.recheck().claimed();
-                claimed.into_iter().for_each(|number| layer.recheck().chunk(number).unwrap());
+                let unverified = layer.recheck().unverified();
+                unverified.into_iter().for_each(|number| layer.recheck().chunk(number).unwrap());
                 layer.recheck().end().unwrap();
             }
         }

@@ -1,4 +1,4 @@
-//! Claims: chunks that an earlier boot says are here and this one has not hashed yet.
+//! Unverified chunks: chunks that an earlier boot says are here and this one has not hashed yet.
 
 use std::fs;
 use std::io;
@@ -18,10 +18,10 @@ pub(crate) fn set_aside(directory: &Path, forms: &[&str], chunks: usize) -> io::
     let same_boot = fs::read_to_string(&vouched).is_ok_and(|last| last == *BOOT);
     let mut damaged = false;
     for form in forms {
-        let (bits, claims) = (directory.join(bits_of(form)), directory.join(claims_of(form)));
+        let (bits, unverified_path) = (directory.join(bits_of(form)), directory.join(unverified_of(form)));
         match same_boot {
-            true => damaged |= set_doubts_aside(&bits, &claims, chunks.div_ceil(8))?,
-            false => set_all_aside(&bits, &claims)?,
+            true => damaged |= set_doubts_aside(&bits, &unverified_path, chunks.div_ceil(8))?,
+            false => set_all_aside(&bits, &unverified_path)?,
         }
     }
     if !same_boot {
@@ -32,36 +32,36 @@ pub(crate) fn set_aside(directory: &Path, forms: &[&str], chunks: usize) -> io::
 
 /// The chunks of a form that are claimed and not valid. Zeros need no proof.
 pub(crate) fn load(directory: &Path, form: &str, chunks: &[Chunk], valid: &Bitmap) -> io::Result<Bitmap> {
-    let claimed = read(&directory.join(claims_of(form)))?.unwrap_or_default();
-    let claimed = Bitmap::in_memory(claimed, valid.len());
+    let unverified = read(&directory.join(unverified_of(form)))?.unwrap_or_default();
+    let unverified = Bitmap::in_memory(unverified, valid.len());
     for (n, chunk) in (0u32..).zip(chunks) {
         if valid.get(n) || chunk.codec == Codec::Zero {
-            claimed.clear(n)?;
+            unverified.clear(n)?;
         }
     }
-    Ok(claimed)
+    Ok(unverified)
 }
 
 /// Forgets on disk what is settled.
 pub(crate) fn end(directory: &Path, form: &str) -> io::Result<()> {
-    remove_if_exists(directory.join(claims_of(form)))
+    remove_if_exists(directory.join(unverified_of(form)))
 }
 
-fn claims_of(form: &str) -> String {
+fn unverified_of(form: &str) -> String {
     format!("{form}.claims")
 }
 
-fn set_all_aside(bits: &Path, claims: &Path) -> io::Result<()> {
-    match read(claims)? {
-        None => fs::rename(bits, claims)?,
+fn set_all_aside(bits: &Path, unverified_path: &Path) -> io::Result<()> {
+    match read(unverified_path)? {
+        None => fs::rename(bits, unverified_path)?,
         // The machine went down again before all was hashed, or this process in the middle of this.
-        Some(older) => replace(claims, &union(&older, &read(bits)?.unwrap_or_default()))?,
+        Some(older) => replace(unverified_path, &union(&older, &read(bits)?.unwrap_or_default()))?,
     }
     fs::write(bits, [])
 }
 
 /// Compares the two copies of the bits in a file. A file of before there were two has one only, and vouches for nothing.
-fn set_doubts_aside(bits: &Path, claims: &Path, bytes: usize) -> io::Result<bool> {
+fn set_doubts_aside(bits: &Path, unverified_path: &Path, bytes: usize) -> io::Result<bool> {
     let file = read(bits)?.unwrap_or_default();
     let (first, second) = file.split_at(bytes.min(file.len()));
     let each =
@@ -69,7 +69,7 @@ fn set_doubts_aside(bits: &Path, claims: &Path, bytes: usize) -> io::Result<bool
     let doubtful = each(|first, second| first ^ second);
     if doubtful.iter().any(|byte| *byte != 0) {
         // In this order: killed in between, nothing is lost and nothing believed.
-        replace(claims, &union(&doubtful, &read(claims)?.unwrap_or_default()))?;
+        replace(unverified_path, &union(&doubtful, &read(unverified_path)?.unwrap_or_default()))?;
         replace(bits, &each(|first, second| first & second).repeat(2))?;
     }
     // Setting or clearing a bit leaves the second copy ahead, never behind. A bit that only the first has is damage.

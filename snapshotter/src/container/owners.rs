@@ -20,7 +20,7 @@ use crate::error::{SnapshotError, blocking};
 use crate::keys::{is_for_all_images, is_unpacking};
 use crate::layers::Mounted;
 use crate::meta::{Chained, RemoteLayer, Snapshot, visible};
-use crate::resolve::{Claimants, namespace_of};
+use crate::resolve::{Owners, namespace_of};
 
 impl Containers {
     /// Mounts a chain for a snapshot, every layer of it the one that its chain id means.
@@ -59,7 +59,7 @@ impl Containers {
         let claimed: Vec<_> =
             (0..).zip(&chain).filter_map(|(at, row)| Some((at, claim(row)?.clone()))).collect();
         let chain_ids: Vec<_> = claimed.iter().map(|(_, own)| own.chain_id).collect();
-        let found = tokio::time::timeout_at(deadline.into(), self.claimants(key, &chain_ids)).await;
+        let found = tokio::time::timeout_at(deadline.into(), self.owners(key, &chain_ids)).await;
         let mut found = found.unwrap_or_default().into_iter();
         for (at, own) in claimed {
             if at >= visible(&chain).len() {
@@ -103,11 +103,11 @@ impl Containers {
     }
 
     /// Those of each chain id in the snapshot's namespace; nothing where that cannot be found out.
-    pub(super) async fn claimants(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<Claimants> {
+    pub(super) async fn owners(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<Owners> {
         let (Some(resolver), Some(namespace)) = (&self.parts.resolver, namespace_of(key)) else {
             return Vec::new();
         };
-        resolver.claims(namespace, chain_ids).await.unwrap_or_else(|error| {
+        resolver.owners(namespace, chain_ids).await.unwrap_or_else(|error| {
             tracing::debug!(
                 error = &error as &dyn std::error::Error,
                 "failed to check whether other images have the layer"
@@ -130,8 +130,8 @@ impl Containers {
 
 /// The claims of which one has to be proven; none where the row's own is undisputed. What containerd unpacks on a layer stays for images
 /// to come, so it `needs_proof` in any case.
-fn in_doubt(own: &RemoteLayer, claimants: Claimants, needs_proof: bool) -> Vec<RemoteLayer> {
-    let (chain_id, Claimants { images, are_all }) = (own.chain_id, claimants);
+fn in_doubt(own: &RemoteLayer, owners: Owners, needs_proof: bool) -> Vec<RemoteLayer> {
+    let (chain_id, Owners { images, are_all }) = (own.chain_id, owners);
     let is_sure = are_all && !images.is_empty() && !needs_proof;
     let claim = |image: crate::resolve::Image| {
         let layer = image.layers[image.position(chain_id)?].clone()?;
