@@ -198,7 +198,7 @@ impl LocalService {
         let bringing = async {
             match wanted.unreadable {
                 true => self.services.engine.downloader.reread(&layer, range, in_name_of).await,
-                false => self.services.engine.downloader.make_readable(&layer, range, in_name_of).await,
+                false => self.services.engine.downloader.ensure_range(&layer, range, in_name_of).await,
             }
         };
         let brought = tokio::time::timeout(deadline, bringing).await.unwrap_or(Err(FetchError::Deadline));

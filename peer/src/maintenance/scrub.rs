@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::config::ScrubConfig;
 use crate::services::Services;
 use d7y_peer_engine::failure::chain;
-use d7y_peer_engine::fetch::downloader::bring::Lost;
+use d7y_peer_engine::fetch::downloader::ensure::Lost;
 
 /// Chunks read in one turn, 1 to 2 MiB.
 const TURN_CHUNKS: usize = 16;

@@ -8,7 +8,7 @@ use d7y_store::{Layer, Scrub, Store, Unwritten};
 
 use crate::services::Services;
 use d7y_peer_engine::failure::chain;
-use d7y_peer_engine::fetch::downloader::bring::Lost;
+use d7y_peer_engine::fetch::downloader::ensure::Lost;
 
 /// Between one look and the next. By then the kernel has written most of it by itself: dirty pages expire after 30 s.
 const EVERY: Duration = Duration::from_secs(60);

@@ -367,8 +367,8 @@ impl Reader {
         let wanted = if unreadable { Some(range) } else { device.missing(range)? };
         let Some(wanted) = wanted else { return Ok(Some(Readable::FromDevice(device))) };
         let brought = match unreadable {
-            true => self.peer.bring_unreadable(layer, wanted, Some(caller), left).await,
-            false => self.peer.bring(layer, wanted, Some(caller), left).await,
+            true => self.peer.ensure_unreadable_range(layer, wanted, Some(caller), left).await,
+            false => self.peer.ensure_range_for(layer, wanted, Some(caller), left).await,
         };
         let RangePresent { source: giver, parent, uncached: fetched } = brought.map_err(ReadError::Peer)?;
         miss.given_by = (Giver::try_from(giver).unwrap_or_default(), parent);

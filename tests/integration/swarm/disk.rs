@@ -158,7 +158,8 @@ async fn what_the_disk_does_not_give_back_comes_with_the_answer() {
         }
         for (number, wanted) in layer.device.chunks(256 << 10).enumerate() {
             let range = ByteRange::new(number as u64 * (256 << 10), wanted.len() as u64);
-            let given = node.client.bring_unreadable(reference.digest, range, None, SOON).await.unwrap();
+            let given =
+                node.client.ensure_unreadable_range(reference.digest, range, None, SOON).await.unwrap();
             assert!(given.uncached == wanted, "{lost:?}: other bytes at {}", range.offset);
         }
         node.assert_metric("d7y_peer_received_chunks_total", fetched).await;

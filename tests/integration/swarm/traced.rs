@@ -28,7 +28,7 @@ async fn a_missed_read_is_one_trace_over_node_and_parent() {
     let request = RequestId::from_raw(0x0123_4567_89ab_cdef).unwrap();
     let ask = async |offset, caller| {
         let range = ByteRange::new(offset, 4096);
-        two.client.bring(reference.digest, range, Some(caller), SOON).await.unwrap()
+        two.client.ensure_range_for(reference.digest, range, Some(caller), SOON).await.unwrap()
     };
     // Of a request that its snapshotter does not trace nothing is traced elsewhere.
     ask(0, Caller::new(RequestId::from_raw(1).unwrap())).await;

@@ -88,7 +88,7 @@ pub(super) enum Command {
         reply: oneshot::Sender<Option<Arc<str>>>,
     },
     Add(Arc<Layer>, Interest),
-    Ensure {
+    EnsureFetched {
         layer: Arc<Layer>,
         wanted: Wanted,
         reply: oneshot::Sender<Result<Brought, FetchError>>,
@@ -243,7 +243,7 @@ impl Fetcher {
     }
 
     /// Waits until pieces are on this node. A caller that drops it has given up: nothing is owed any more.
-    pub(super) async fn ensure(
+    pub(super) async fn ensure_fetched(
         &self,
         layer: &Arc<Layer>,
         pieces: Vec<u32>,
@@ -251,7 +251,7 @@ impl Fetcher {
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
         let wanted = Wanted { pieces, kind, caller };
-        let answer = self.ask(|reply| Command::Ensure { layer: layer.clone(), wanted, reply }).await;
+        let answer = self.ask(|reply| Command::EnsureFetched { layer: layer.clone(), wanted, reply }).await;
         answer.unwrap_or(Err(if self.0.is_closed() { FetchError::Stopping } else { FetchError::Cancelled }))
     }
 

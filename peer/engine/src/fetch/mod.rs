@@ -151,7 +151,7 @@ impl FetchLoop {
             }
             Command::Zone { task, reply } => drop(reply.send(self.core.zone(task))),
             Command::Add(layer, interest) => self.add(&layer, interest),
-            Command::Ensure { layer, wanted, reply } => self.ensure(&layer, wanted, reply),
+            Command::EnsureFetched { layer, wanted, reply } => self.ensure_fetched(&layer, wanted, reply),
             Command::Prefetch(chunks) => {
                 for run in chunks.chunk_by(|one, next| one.0 == next.0) {
                     let pieces = run.iter().map(|(_, number)| *number).collect();
@@ -261,7 +261,7 @@ impl FetchLoop {
         }
     }
 
-    fn ensure(
+    fn ensure_fetched(
         &mut self,
         layer: &Arc<Layer>,
         wanted: Wanted,

@@ -57,7 +57,7 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     store.evict(&before);
     let after = store.commit(1);
     let (reply, mut answer) = oneshot::channel();
-    fetch_loop.apply(Command::Ensure {
+    fetch_loop.apply(Command::EnsureFetched {
         layer: after.clone(),
         wanted: Wanted { pieces: vec![0], kind: ReadKind::Pieces, caller: None },
         reply,
@@ -86,7 +86,7 @@ fn who_wants_a_task_on_the_disk_is_answered_when_the_disk_refuses() {
     let mut answers = [ReadKind::Stored(Lane::Preheat), ReadKind::Pieces].map(|kind| {
         let ((reply, answer), pieces) = (oneshot::channel(), vec![0, 1]);
         let wanted = Wanted { pieces, kind, caller: None };
-        fetch_loop.apply(Command::Ensure { layer: layer.clone(), wanted, reply });
+        fetch_loop.apply(Command::EnsureFetched { layer: layer.clone(), wanted, reply });
         answer
     });
     let outcome = Settled::Uncached("data".into());

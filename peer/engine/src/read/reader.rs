@@ -136,7 +136,7 @@ impl Sources {
                         let ahead = bytes.min(task.content_bytes().saturating_sub(range.offset));
                         reader.fetch_ahead(&task, ByteRange::new(range.offset, ahead)).await?;
                     }
-                    let uncached = reader.bring(&task, range).await?;
+                    let uncached = reader.ensure_range(&task, range).await?;
                     let mut pieces = task.chunks_in(range).map_err(internal)?;
                     if pieces.all(|number| task.readable().get(number)) {
                         return Ok(Found::In(task.device_file().clone()));
@@ -372,7 +372,7 @@ impl Reader {
         // In use: others are evicted first.
         self.sources.store.layer(task.digest());
         let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
-        let uncached = self.bring(&task, window).await?;
+        let uncached = self.ensure_range(&task, window).await?;
         let part = if uncached.is_empty() && self.wide.is_none() {
             self.up_to(PART_BYTES.min(window.length))
         } else {
@@ -382,7 +382,7 @@ impl Reader {
     }
 
     /// Makes a range readable, no faster than the file's application may receive.
-    async fn bring(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
+    async fn ensure_range(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
         if self.sources.rates.of_application(task.digest()).is_some() {
             let table = self.sources.downloader.wake(task).await.map_err(unavailable)?;
             let numbers = task.chunks_in(range).map_err(internal)?;
@@ -392,10 +392,10 @@ impl Reader {
                 unpaid.drain(..count);
             }
         } else if self.is_download {
-            let brought = self.sources.downloader.make_next_readable(task, range, lane(self.priority)).await;
+            let brought = self.sources.downloader.ensure_next_range(task, range, lane(self.priority)).await;
             return Ok(brought.map_err(with_cause)?.uncached);
         }
-        Ok(self.sources.downloader.make_readable(task, range, None).await.map_err(with_cause)?.uncached)
+        Ok(self.sources.downloader.ensure_range(task, range, None).await.map_err(with_cause)?.uncached)
     }
 
     /// The next bytes, so many at most.

@@ -155,11 +155,11 @@ impl LocalClient {
         range: ByteRange,
         deadline: Duration,
     ) -> Result<Bytes, ClientError> {
-        Ok(self.bring(layer, range, None, deadline).await?.uncached.into())
+        Ok(self.ensure_range_for(layer, range, None, deadline).await?.uncached.into())
     }
 
     /// As [`LocalClient::ensure_range`], in somebody's name, and tells where the bytes came from.
-    pub async fn bring(
+    pub async fn ensure_range_for(
         &self,
         layer: Sha256Digest,
         range: ByteRange,
@@ -169,9 +169,9 @@ impl LocalClient {
         self.present(ensure_range(layer, range, caller, deadline), deadline).await
     }
 
-    /// As [`LocalClient::bring`], for a range that cannot be read from the device though it is said to be there: all of its
+    /// As [`LocalClient::ensure_range_for`], for a range that cannot be read from the device though it is said to be there: all of its
     /// bytes come with the answer.
-    pub async fn bring_unreadable(
+    pub async fn ensure_unreadable_range(
         &self,
         layer: Sha256Digest,
         range: ByteRange,

@@ -7,7 +7,7 @@ use d7y_peer_core::{Consent, Errand, Parent, Reread, Stock, TaskEvent};
 use d7y_store::{Layer, Scrub, StoreError};
 
 use super::Downloader;
-use super::bring::Lost;
+use super::ensure::Lost;
 use super::requests::NoConsent;
 use crate::failure::{OpenFailure, chain, unavailable};
 use crate::fetch::dedup::Urgency;

@@ -88,7 +88,7 @@ impl<'a> ImageChunks<'a> {
                 Ok(Brought::default())
             };
             // A failure leaves the chunks missing.
-            let _ = self.downloader.bring(layer, numbers.into_iter(), request).await;
+            let _ = self.downloader.ensure_chunks(layer, numbers.into_iter(), request).await;
         }
         for chunk in wanted {
             while self.missing(chunk) > 0 {

@@ -4,7 +4,7 @@
 //! `back_to_source` runs the core's errands for chunks that no peer has, and `requests` has their requests to other peers.
 
 mod back_to_source;
-pub mod bring;
+pub mod ensure;
 pub mod missing;
 mod refills;
 mod requests;

@@ -25,7 +25,7 @@ impl Downloader {
         if lost.is_empty() {
             return Ok(Brought { uncached: from_frames, ..Brought::default() });
         }
-        let mut brought = self.bring_to_reader(layer, lost, ReadKind::Pieces, caller).await?;
+        let mut brought = self.ensure_readable(layer, lost, ReadKind::Pieces, caller).await?;
         brought.uncached.extend(from_frames);
         Ok(brought)
     }

@@ -32,7 +32,7 @@ impl Lost {
 impl Downloader {
     /// Makes a range of the device readable: from what this node has of it, else from the swarm. Has no end of its own: the
     /// caller drops it at the read's deadline.
-    pub async fn make_readable(
+    pub async fn ensure_range(
         &self,
         layer: &Arc<Layer>,
         range: ByteRange,
@@ -40,11 +40,11 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(range).map_err(unreadable)?;
-        self.bring_to_reader(layer, chunks.collect(), ReadKind::Pieces, caller).await
+        self.ensure_readable(layer, chunks.collect(), ReadKind::Pieces, caller).await
     }
 
     /// The same for the next part of a download that goes on to the end: it is traded with other nodes.
-    pub(crate) async fn make_next_readable(
+    pub(crate) async fn ensure_next_range(
         &self,
         layer: &Arc<Layer>,
         part: ByteRange,
@@ -52,11 +52,11 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(part).map_err(unreadable)?;
-        self.bring_to_reader(layer, chunks.collect(), ReadKind::Download(lane), None).await
+        self.ensure_readable(layer, chunks.collect(), ReadKind::Download(lane), None).await
     }
 
     /// Each of the chunks is on the device afterwards, or in the result's `uncached`.
-    pub(super) async fn bring_to_reader(
+    pub(super) async fn ensure_readable(
         &self,
         layer: &Arc<Layer>,
         mut missing: Vec<u32>,
@@ -65,8 +65,8 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let mut brought = Brought::default();
         loop {
-            let fetch = async |wanted| self.fetcher().ensure(layer, wanted, kind, caller).await;
-            let more = self.bring(layer, missing.clone().into_iter(), fetch).await?;
+            let fetch = async |wanted| self.fetcher().ensure_fetched(layer, wanted, kind, caller).await;
+            let more = self.ensure_chunks(layer, missing.clone().into_iter(), fetch).await?;
             brought.last_from = more.last_from.or(brought.last_from);
             missing.retain(|number| more.uncached.iter().all(|(uncached, _)| uncached != number));
             brought.uncached.extend(more.uncached);
@@ -165,15 +165,15 @@ impl Downloader {
                 let count = self.context.reads.rates.pay_ahead(task, &wanted, &chunks).await;
                 let now = wanted.drain(..count).collect();
                 brought.uncached =
-                    self.fetcher().ensure(layer, now, ReadKind::Stored(lane), None).await?.uncached;
+                    self.fetcher().ensure_fetched(layer, now, ReadKind::Stored(lane), None).await?.uncached;
             }
             Ok(brought)
         };
-        self.bring(layer, all, fetch).await
+        self.ensure_chunks(layer, all, fetch).await
     }
 
     /// Brings what is missing of these chunks, with `fetch` what is nowhere on this disk.
-    pub(super) async fn bring(
+    pub(super) async fn ensure_chunks(
         &self,
         layer: &Arc<Layer>,
         chunks: impl Iterator<Item = u32>,
@@ -241,7 +241,7 @@ impl Downloader {
         layer.write_through();
         self.engage(layer).await;
         let deadline = self.config.policy().refetch_within();
-        let fetch = self.fetcher().ensure(layer, lost.data, ReadKind::Pieces, None);
+        let fetch = self.fetcher().ensure_fetched(layer, lost.data, ReadKind::Pieces, None);
         tokio::time::timeout(deadline, fetch).await.map_err(|_| FetchError::Deadline)?.map(drop)
     }
 
