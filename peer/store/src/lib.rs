@@ -86,7 +86,7 @@ pub use layer::{Layer, LayerPaths};
 pub use reference::FrameLocation;
 pub use room::{RESERVE_BYTES, Shortage, file_system_bytes, free_bytes};
 pub use scrub::{Scrub, Scrubbed};
-pub use segment::SMALL_FILE_BYTES;
+pub use segment::MAX_SEGMENT_FILE_BYTES;
 pub use staging::Staging;
 pub use store::scratch::Scratch;
 pub use store::small::Page;

@@ -24,7 +24,7 @@ pub(crate) const SLOTS: u16 = 1024;
 pub(crate) const SLOT_BYTES: usize = 64;
 pub(crate) const TABLE_BYTES: u32 = SLOTS as u32 * SLOT_BYTES as u32;
 /// The longest file that lies in a segment: the shortest piece that files are cut into.
-pub const SMALL_FILE_BYTES: u64 = 64 << 10;
+pub const MAX_SEGMENT_FILE_BYTES: u64 = 64 << 10;
 /// Reference and index together. A task with more has a directory.
 const MOST_DESCRIPTION_BYTES: usize = 32 << 10;
 /// Nothing longer is read, whatever a slot says.
@@ -176,7 +176,7 @@ impl Record {
         Self::may_hold(reference)
             && index.is_file()
             && index.layer == reference.task()
-            && index.device_bytes() <= SMALL_FILE_BYTES
+            && index.device_bytes() <= MAX_SEGMENT_FILE_BYTES
             && index.chunks.len() <= 1
             && index.chunks.iter().all(|piece| matches!(piece.codec, Codec::Raw | Codec::Zero))
             && json(reference).len() + signed.len() <= MOST_DESCRIPTION_BYTES

@@ -15,7 +15,7 @@ use crate::error::StoreError;
 use crate::form::{DEVICE, memory_file, without_atime};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, Shortage};
-use crate::segment::SMALL_FILE_BYTES;
+use crate::segment::MAX_SEGMENT_FILE_BYTES;
 use crate::version::Version;
 
 mod settle;
@@ -205,7 +205,7 @@ impl Staging {
 
     fn append(&self, chunk: Chunk, write: impl FnOnce(u32) -> io::Result<()>) -> Result<u32, StoreError> {
         // Whoever has said that it is small gets no more memory than that.
-        if self.keep == Keep::Memory && chunk.device_range().end() > SMALL_FILE_BYTES {
+        if self.keep == Keep::Memory && chunk.device_range().end() > MAX_SEGMENT_FILE_BYTES {
             return Err(StoreError::Full(Shortage::Limit));
         }
         if !matches!(chunk.codec, Codec::Raw | Codec::Zero) {

@@ -15,7 +15,7 @@ use crate::pieces::unheld::Unheld;
 use crate::plan::ParentId;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, GROUP_PIECE_BYTES, GROUP_PIECES, GROUPS_FROM_PIECES,
-    MIN_WEIGHT_BYTES, MOST_LOOKS, ORDINARY_FRAME_BYTES, SMALL_FILE_BYTES,
+    MAX_EXPRESS_FILE_BYTES, MIN_WEIGHT_BYTES, MOST_LOOKS, ORDINARY_FRAME_BYTES,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,7 +180,7 @@ impl Pieces {
     }
 
     pub fn is_small(&self) -> bool {
-        self.sizes.0 <= SMALL_FILE_BYTES
+        self.sizes.0 <= MAX_EXPRESS_FILE_BYTES
     }
 
     pub fn longest_piece_bytes(&self) -> u64 {

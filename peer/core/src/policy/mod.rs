@@ -442,7 +442,7 @@ pub const IMAGE_SLOTS: usize = 16;
 /// Of one registry.
 pub const IMAGE_SLOTS_OF_ONE: usize = 8;
 /// Shorter files have slots of their own, and bypass the write buffer: no package waits behind weights.
-pub const SMALL_FILE_BYTES: u64 = 16 << 20;
+pub const MAX_EXPRESS_FILE_BYTES: u64 = 16 << 20;
 /// An address gets another opening while more than so many are free for each that it has. Alone it has an eighth of all, and each
 /// further one an eighth of the rest: dozens of hostile ones leave room for the layers of an image.
 pub const FREE_FOR_EACH_HELD: usize = 7;

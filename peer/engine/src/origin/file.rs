@@ -10,7 +10,7 @@ use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, LayerIndex, MAX_CHUNK_BYTES};
 use d7y_origin::{FileAccess, RangeUse, RangedBlob, Snapshot, is_resumable};
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Layer, SMALL_FILE_BYTES, Shortage, Staging, StoreError};
+use d7y_store::{Layer, MAX_SEGMENT_FILE_BYTES, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
 
 use crate::failure::{self, OpenFailure, internal, unavailable};
@@ -30,7 +30,8 @@ const USUAL_BYTES: u64 = 256 << 10;
 const MAX_RENEWALS: usize = 64;
 
 pub(super) fn piece_bytes(version: &FileVersion) -> u64 {
-    let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(SMALL_FILE_BYTES, MAX_CHUNK_BYTES);
+    let shared =
+        |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(MAX_SEGMENT_FILE_BYTES, MAX_CHUNK_BYTES);
     version.bytes.map_or(USUAL_BYTES, shared)
 }
 

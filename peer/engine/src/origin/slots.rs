@@ -1,7 +1,7 @@
 use d7y_chassis::quotas::{Quota, Semaphores, Share};
 use d7y_peer_core::policy::{
-    BACK_TO_SOURCE_SLOTS, FIRST_READ_SLOTS, IMAGE_SLOTS, IMAGE_SLOTS_OF_ONE, REGISTRY_SLOTS, SHARED_SLOTS,
-    SLOTS_OF_ONE, SMALL_FILE_BYTES,
+    BACK_TO_SOURCE_SLOTS, FIRST_READ_SLOTS, IMAGE_SLOTS, IMAGE_SLOTS_OF_ONE, MAX_EXPRESS_FILE_BYTES,
+    REGISTRY_SLOTS, SHARED_SLOTS, SLOTS_OF_ONE,
 };
 use d7y_types::{Content, Sha256Digest};
 
@@ -37,7 +37,7 @@ impl ReadSlots {
                 image.map_or_else(|| content.repository().to_owned(), |manifest| manifest.to_string());
             return self.openings.acquire(content.host(), &image).await;
         }
-        let is_small = content.bytes().is_some_and(|bytes| bytes < SMALL_FILE_BYTES);
+        let is_small = content.bytes().is_some_and(|bytes| bytes < MAX_EXPRESS_FILE_BYTES);
         let slots = if is_small { &self.small_files } else { &self.files };
         slots.acquire(content.host(), &content.task().to_hex()).await
     }

@@ -14,7 +14,7 @@ mod state;
 mod testing;
 
 pub(crate) use d7y_peer_core::Piece;
-use d7y_peer_core::policy::SMALL_FILE_BYTES;
+use d7y_peer_core::policy::MAX_EXPRESS_FILE_BYTES;
 pub use d7y_peer_core::{DiskLag, DiskState, Place};
 use d7y_types::Content;
 
@@ -24,5 +24,5 @@ pub(crate) use self::state::{PieceFiles, WriteBuffer};
 
 /// `bytes` is the content's length, or as much of it as is known.
 pub(crate) fn is_worth_buffering(content: &Content, bytes: u64) -> bool {
-    !content.is_verbatim() || bytes > SMALL_FILE_BYTES
+    !content.is_verbatim() || bytes > MAX_EXPRESS_FILE_BYTES
 }

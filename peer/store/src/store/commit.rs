@@ -12,7 +12,7 @@ use crate::disk;
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::layer::Layer;
-use crate::segment::{Record, SMALL_FILE_BYTES};
+use crate::segment::{MAX_SEGMENT_FILE_BYTES, Record};
 use crate::staging::{Keep, Staging};
 
 /// A smaller copy of a blob displaces little from the page cache.
@@ -33,7 +33,7 @@ impl Store {
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
         let content: Content = content.into();
-        if !Record::may_hold(&content) || content.bytes().is_none_or(|bytes| bytes > SMALL_FILE_BYTES) {
+        if !Record::may_hold(&content) || content.bytes().is_none_or(|bytes| bytes > MAX_SEGMENT_FILE_BYTES) {
             return self.stage_on_disk(content);
         }
         let directory = self.contents.staging_path("small");

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use d7y_store::{SMALL_FILE_BYTES, Staging, Store, StoreOptions};
+use d7y_store::{MAX_SEGMENT_FILE_BYTES, Staging, Store, StoreOptions};
 
 use crate::fixture::pieces::{Piece, Task};
 use crate::fixture::small::small;
@@ -224,7 +224,7 @@ impl Begun {
 }
 
 fn is_small(task: &Task) -> bool {
-    task.content.is_verbatim() && task.index.device_bytes() <= SMALL_FILE_BYTES
+    task.content.is_verbatim() && task.index.device_bytes() <= MAX_SEGMENT_FILE_BYTES
 }
 
 /// True of a task whose staged pieces outlive who staged them.
