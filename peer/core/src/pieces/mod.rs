@@ -8,7 +8,7 @@ pub(crate) mod hedged;
 pub(crate) mod import;
 pub(crate) mod link_speed;
 pub(crate) mod parent;
-pub(crate) mod runs;
+pub(crate) mod read_ahead;
 pub(crate) mod spans;
 pub(crate) mod state;
 pub(crate) mod streams;

@@ -7,7 +7,7 @@ use crate::Bits;
 use crate::pieces::bulk::Bulk;
 use crate::pieces::crowd::Crowd;
 use crate::pieces::import::Zone;
-use crate::pieces::runs::SequentialRuns;
+use crate::pieces::read_ahead::SequentialRuns;
 use crate::pieces::spans::SpanState;
 use crate::pieces::streams::Streams;
 use crate::pieces::turn::Turn;

@@ -463,9 +463,9 @@ impl Planner {
 }
 
 mod choice;
-mod crowd;
 mod disk;
 mod fairness;
+mod relay_waits;
 mod stalled;
 pub(crate) mod supplied;
 mod trade;
