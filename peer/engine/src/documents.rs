@@ -10,7 +10,7 @@ use d7y_origin::image::{ImageName, Outline, Version};
 use d7y_peer_core::policy::PARENT_GREETS;
 use d7y_proto::local::{KeptDocument, PutLogin};
 use d7y_proto::scheduler::inventory::State;
-use d7y_store::{Layer, Store};
+use d7y_store::{Store, StoredTask};
 use d7y_transfer::{Open, OpenStream, Opened, Opening, Purpose};
 use d7y_types::{Content, FailureCode, FileRef, Sha256Digest, TaskId, registry_host};
 use futures_util::future::join_all;
@@ -228,8 +228,8 @@ impl Documents {
         // The store does not list small blobs.
         let blob = FileRef { digest: Some(digest), ..FileRef::new(String::new(), Default::default()) };
         let small = stored::load(&self.store, blob.task()).await;
-        let is_it = |layer: &Arc<Layer>| blob_of(layer.reference()).is_some_and(|it| it.digest == digest);
-        let copies = self.store.layers().into_iter().chain(small).filter(is_it);
+        let is_it = |task: &Arc<StoredTask>| blob_of(task.reference()).is_some_and(|it| it.digest == digest);
+        let copies = self.store.tasks().into_iter().chain(small).filter(is_it);
         copies.map(|copy| self.access.is_known_public(&copy)).max()
     }
 
@@ -242,10 +242,10 @@ impl Documents {
             return true;
         }
         let place = format!("{}/{repository}", registry_host(registry));
-        let mut private = self.store.layers();
-        private.retain(|layer| !self.access.is_known_public(layer));
-        let is_of_place = move |layer: &Arc<Layer>| {
-            proofs::place(layer.reference()) == place || layer.proven_at(&place).is_some()
+        let mut private = self.store.tasks();
+        private.retain(|task| !self.access.is_known_public(task));
+        let is_of_place = move |task: &Arc<StoredTask>| {
+            proofs::place(task.reference()) == place || task.proven_at(&place).is_some()
         };
         tokio::task::spawn_blocking(move || private.iter().any(is_of_place)).await.unwrap_or(true)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_image::{Chunk, Codec, IndexSigner, LayerIndex};
-use d7y_store::{Layer, Store, StoreOptions};
+use d7y_store::{Store, StoreOptions, StoredTask};
 use d7y_types::{BLOCK_BYTES, ChunkHash, Compression, LayerRef, Sha256Digest};
 
 const CHUNK_BLOCKS: u32 = 16;
@@ -25,7 +25,7 @@ impl TestStore {
     }
 
     /// A layer of which nothing is here but the index.
-    pub fn commit(&self, name: u8) -> Arc<Layer> {
+    pub fn commit(&self, name: u8) -> Arc<StoredTask> {
         let (layer, diff_id) = (Sha256Digest([name; 32]), Sha256Digest([name + 100; 32]));
         let reference = LayerRef {
             registry: "registry.example".into(),
@@ -55,14 +55,14 @@ impl TestStore {
         vec![number as u8 + 1; CHUNK_BYTES]
     }
 
-    pub fn keep(&self, layer: &Layer, number: u32) {
-        self.store.keep(layer, number, &self.data(number), &self.data(number)).unwrap();
+    pub fn keep(&self, task: &StoredTask, number: u32) {
+        self.store.keep(task, number, &self.data(number), &self.data(number)).unwrap();
     }
 
     /// Evicts a layer as the limit does: another one takes its room.
-    pub fn evict(&self, layer: &Arc<Layer>) {
+    pub fn evict(&self, task: &Arc<StoredTask>) {
         let other = self.commit(99);
         (0..CHUNKS).for_each(|number| self.keep(&other, number));
-        assert!(!self.store.holds(layer), "the limit evicts");
+        assert!(!self.store.holds(task), "the limit evicts");
     }
 }

@@ -11,7 +11,7 @@ use d7y_image::{
     IndexError, IndexSigner, LayerIndex, Signature, TrustError, TrustedKeys, is_signed, open_unchanged,
     signer_of,
 };
-use d7y_store::{Layer, StoreError};
+use d7y_store::{StoreError, StoredTask};
 use d7y_types::{Content, TaskId, registry_host};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -158,7 +158,7 @@ impl Trust {
     }
 
     /// True when a trusted signer has signed the index of a task that is here, which the store has found unchanged. Blocks.
-    pub fn vouches_for(&self, task: &Layer) -> Result<bool, StoreError> {
+    pub fn vouches_for(&self, task: &StoredTask) -> Result<bool, StoreError> {
         // The index of a layer is taken from nobody else.
         Ok(!task.reference().is_verbatim() || self.believed().know_signer_of(&task.signed_index()?))
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use d7y_origin::image::Platform;
 use d7y_peer_engine::cluster::starts::MAX_TEXT_CHARS;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
-use d7y_store::{Layer, Tenure};
+use d7y_store::{StoredTask, Tenure};
 
 use crate::config::{Config, DAEMON, Role};
 use crate::overview::RiskView;
@@ -106,7 +106,7 @@ fn of_store(services: &Services) -> Report {
     Report { tasks, task_count: all.len() as u64, doctor, other_bytes, ..Report::default() }
 }
 
-fn describe(services: &Services, task: &Layer, tenure: Tenure) -> Task {
+fn describe(services: &Services, task: &StoredTask, tenure: Tenure) -> Task {
     let content = task.reference();
     let name = match content.is_verbatim() {
         false => format!("{}/{}", content.host(), content.repository()),

@@ -23,7 +23,7 @@ use d7y_peer_engine::read::WantedRange;
 use d7y_peer_engine::read::reader::{Far, Found};
 use d7y_peer_engine::read::whole::{Arrived, FileRequest, WholeFile};
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{ByteRange, OpenFailure, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -131,7 +131,7 @@ impl Reports {
     }
 
     /// Blocks.
-    fn last(self, whole: &Arc<Layer>) -> Answered {
+    fn last(self, whole: &Arc<StoredTask>) -> Answered {
         // Of an empty file there is nothing to share.
         let progress = self.progress(whole.content_bytes() > 0);
         let (send_from, is_ahead) =
@@ -175,7 +175,7 @@ async fn export(services: &Services, wanted: &GetFile) -> Answered {
 }
 
 /// The answer of a whole file: with its descriptor, or with some of its bytes. Blocks.
-fn give(task: &Layer, progress: FileProgress, send_from: Option<u64>) -> Answered {
+fn give(task: &StoredTask, progress: FileProgress, send_from: Option<u64>) -> Answered {
     let Some(from) = send_from else { return Ok(answer_with(progress, Some(task.open_device()?))) };
     let from = from.min(task.content_bytes());
     let mut sent = vec![0; (task.content_bytes() - from).min(SENT_BYTES) as usize];
@@ -188,7 +188,7 @@ fn answer_with(progress: FileProgress, device: Option<File>) -> Answer {
 }
 
 /// The progress of a whole file, with the hashes of these pieces.
-fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress {
+fn done(task: &StoredTask, chunks: &[Chunk], progress: FileProgress) -> FileProgress {
     let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
     let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
     FileProgress {

@@ -70,7 +70,7 @@ pub async fn fetch(services: &Services, wanted: FetchImage) -> Answered {
     let (engine, answer) = (&services.engine, |missing| Answer::of(response::Kind::MissingBytes(missing)));
     let incomplete = engine.completer.incomplete();
     let risk = incomplete.iter().filter(|it| tasks.contains(&it.task)).find_map(|it| it.risk.as_ref());
-    let Some(mut layers) = tasks.iter().map(|task| engine.cache.layer(*task)).collect::<Option<Vec<_>>>()
+    let Some(mut layers) = tasks.iter().map(|task| engine.cache.task(*task)).collect::<Option<Vec<_>>>()
     else {
         // A start learns of a loss at once. Other callers learn of it when it has put the layer at risk.
         let is_lost =

@@ -13,7 +13,7 @@ use d7y_proto::local::{
     CheckAccess, EnsureRange, GetStatus, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer,
     PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, response,
 };
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
 
 use crate::endpoints::answers::{Answered, RequestError, done, failed, invalid};
@@ -183,12 +183,12 @@ impl LocalService {
 
     async fn ensure_range(&self, wanted: EnsureRange) -> Answered {
         let range = ByteRange::new(wanted.offset, wanted.length);
-        let layer =
-            digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.engine.cache.layer(digest));
-        let Some(layer) = layer else {
+        let task =
+            digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.engine.cache.task(digest));
+        let Some(task) = task else {
             return Err(failed(Reason::NotFound, "the layer is not in the peer's cache; request it again"));
         };
-        if range.length > get::SENT_BYTES || range.end() > layer.device_bytes() {
+        if range.length > get::SENT_BYTES || range.end() > task.device_bytes() {
             return Err(invalid("the requested byte range lies outside the layer's data or is too long"));
         }
         let caller = Caller::from_raw(wanted.request_id, wanted.span_id);
@@ -197,12 +197,12 @@ impl LocalService {
         let in_name_of = span.map(|span| span.caller()).or(caller);
         let bringing = async {
             match wanted.unreadable {
-                true => self.services.engine.downloader.reread(&layer, range, in_name_of).await,
-                false => self.services.engine.downloader.ensure_range(&layer, range, in_name_of).await,
+                true => self.services.engine.downloader.reread(&task, range, in_name_of).await,
+                false => self.services.engine.downloader.ensure_range(&task, range, in_name_of).await,
             }
         };
         let brought = tokio::time::timeout(deadline, bringing).await.unwrap_or(Err(FetchError::Deadline));
-        let read = Read { caller, layer: layer.digest(), range, took: began.elapsed() };
+        let read = Read { caller, layer: task.digest(), range, took: began.elapsed() };
         let outcome = brought.as_ref().map(|brought| brought.last_from.as_ref());
         read.log(outcome);
         self.spans.end(span, || read.about(outcome));
@@ -211,20 +211,20 @@ impl LocalService {
                 Ok(present(Vec::new(), last_from.as_ref()))
             }
             Ok(Brought { uncached, last_from }) => {
-                Ok(present(assemble(layer, range, uncached).await?, last_from.as_ref()))
+                Ok(present(assemble(task, range, uncached).await?, last_from.as_ref()))
             }
             Err(FetchError::Deadline) => {
                 // An answer of before still holds: the origin is asked further and further apart.
                 let since = clock::now() - deadline * 2;
                 let cause =
-                    self.services.engine.downloader.fetcher().origin_failure(layer.digest(), since).await;
-                Err(failed(Reason::Deadline, in_time(range, layer.digest(), cause)))
+                    self.services.engine.downloader.fetcher().origin_failure(task.digest(), since).await;
+                Err(failed(Reason::Deadline, in_time(range, task.digest(), cause)))
             }
             Err(FetchError::Refused(failure)) => {
                 // Somebody may log in.
                 let is_gone = failure.code != FailureCode::Unauthorized;
                 let reason = if is_gone { Reason::Gone } else { Reason::Deadline };
-                Err(failed(reason, in_time(range, layer.digest(), Some(failure))))
+                Err(failed(reason, in_time(range, task.digest(), Some(failure))))
             }
             Err(error) => Err(failed(Reason::Unavailable, chain(&error))),
         }
@@ -294,14 +294,14 @@ impl LocalService {
             self.services.tasks.shutdown().closing().run_until_cancelled_owned(wait).await;
         }
         let (usage, incomplete) = (engine.cache.usage(), engine.completer.incomplete());
-        let layers = if wanted.wait_ms == 0 { engine.cache.layers() } else { Vec::new() };
-        let layer_status = |layer: Arc<Layer>| LayerStatus {
-            digest: layer.digest().0.to_vec(),
-            chunks: layer.chunk_count(),
-            chunks_present: layer.readable().count(),
-            device_bytes: layer.device_bytes(),
-            kept_bytes: layer.kept_bytes(),
-            had_one_connection: engine.opener.had_one_connection(layer.digest()),
+        let layers = if wanted.wait_ms == 0 { engine.cache.tasks() } else { Vec::new() };
+        let layer_status = |task: Arc<StoredTask>| LayerStatus {
+            digest: task.digest().0.to_vec(),
+            chunks: task.chunk_count(),
+            chunks_present: task.readable().count(),
+            device_bytes: task.device_bytes(),
+            kept_bytes: task.kept_bytes(),
+            had_one_connection: engine.opener.had_one_connection(task.digest()),
             ..LayerStatus::default()
         };
         Answer::of(response::Kind::Status(Status {

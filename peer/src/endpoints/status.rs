@@ -5,7 +5,7 @@ use std::sync::Arc;
 use d7y_chassis::metrics::Views;
 use d7y_peer_engine::Engine;
 pub use d7y_proto::local::DiskStatus as DiskView;
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -112,7 +112,7 @@ fn status(services: &Services, gossip: Option<GossipView>) -> StatusView {
     let (config, tally) = (&services.config, &services.metrics.tally);
     let (engine, zone) = (&services.engine, &config.topology.zone);
     let usage = engine.cache.usage();
-    let mut layers: Vec<_> = engine.cache.layers().iter().map(|layer| layer_view(services, layer)).collect();
+    let mut layers: Vec<_> = engine.cache.tasks().iter().map(|task| layer_view(services, task)).collect();
     layers.sort_by(|a, b| a.digest.cmp(&b.digest));
     let role = |seed| if seed { Role::Seed } else { Role::Node };
     let (parents, unshared) = (tally.parents().into_iter(), engine.opener.unshared().list().into_iter());
@@ -145,19 +145,19 @@ fn status(services: &Services, gossip: Option<GossipView>) -> StatusView {
     }
 }
 
-fn layer_view(services: &Services, layer: &Layer) -> LayerView {
-    let received = services.metrics.tally.of(layer.digest());
+fn layer_view(services: &Services, task: &StoredTask) -> LayerView {
+    let received = services.metrics.tally.of(task.digest());
     LayerView {
-        digest: layer.digest().to_string(),
-        chunks: layer.chunk_count(),
-        chunks_present: layer.readable().count(),
-        chunks_unverified: layer.unverified_chunks(),
-        device_bytes: layer.device_bytes(),
+        digest: task.digest().to_string(),
+        chunks: task.chunk_count(),
+        chunks_present: task.readable().count(),
+        chunks_unverified: task.unverified_chunks(),
+        device_bytes: task.device_bytes(),
         origin_bytes: received.map_or(0, |received| received.origin_bytes),
         seed_bytes: received.map_or(0, |received| received.seed_bytes),
         node_bytes: received.map_or(0, |received| received.node_bytes),
-        reused_bytes: layer.reused_bytes(),
+        reused_bytes: task.reused_bytes(),
         quiet_ms: received.map(|received| received.quiet().as_millis() as u64),
-        incomplete: services.engine.downloader.why_incomplete(layer),
+        incomplete: services.engine.downloader.why_incomplete(task),
     }
 }

@@ -10,7 +10,7 @@ use d7y_proto::local::{
     Change, ChangeTask, Download, File, FileImported, GetFile, ImportFile, LocateTask, Reason, Task, Tasks,
     response,
 };
-use d7y_store::{Layer, Summary};
+use d7y_store::{StoredTask, Summary};
 use d7y_types::{Content, FileRef, TaskId};
 
 use crate::endpoints::answers::{Answered, RequestError, done, failed, invalid};
@@ -91,7 +91,7 @@ pub async fn locate(services: &Services, wanted: LocateTask) -> Answered {
 }
 
 /// The task with this id, or the refusal.
-pub async fn stored(services: &Services, id: &str) -> Result<Arc<Layer>, RequestError> {
+pub async fn stored(services: &Services, id: &str) -> Result<Arc<StoredTask>, RequestError> {
     let found = match id.parse() {
         Ok(id) => services.engine.cache.load(id).await,
         Err(_) => None,

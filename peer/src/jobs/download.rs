@@ -12,7 +12,7 @@ use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_peer_engine::progress::{Open, Outcome, Progress};
 use d7y_peer_engine::{Asker, clock};
-use d7y_store::{Hold, Layer, NoSpace, Reservation, Shortage};
+use d7y_store::{Hold, NoSpace, Reservation, Shortage, StoredTask};
 use d7y_types::{Content, FailureCode};
 use tokio::sync::watch;
 
@@ -135,7 +135,7 @@ impl TaskDownload<'_> {
     }
 
     /// Reports the progress of an opening until its index is here.
-    async fn follow(&self, mut progress: watch::Receiver<Progress>) -> Result<Arc<Layer>, Missing> {
+    async fn follow(&self, mut progress: watch::Receiver<Progress>) -> Result<Arc<StoredTask>, Missing> {
         loop {
             let now = progress.borrow_and_update().clone();
             match now.outcome {
@@ -156,7 +156,7 @@ impl TaskDownload<'_> {
     }
 
     /// Requests the missing chunks, and waits for them.
-    async fn complete(&self, layer: &Arc<Layer>) -> Result<(), Missing> {
+    async fn complete(&self, layer: &Arc<StoredTask>) -> Result<(), Missing> {
         let (downloader, holdings, task) = (&self.services.engine.downloader, self.holdings, layer.digest());
         let mut arrivals = downloader.arrivals(layer.pack());
         let (here, recovered) = (holdings.clone(), layer.clone());
@@ -170,7 +170,7 @@ impl TaskDownload<'_> {
             let (done, total) = holdings.bytes(layer).map_err(|error| Missing::yet(chain(&error)))?;
             (self.report)(DownloadEvent::Pieces(done, total));
             // What is being fetched is in use: others are evicted first.
-            if !holdings.store.layer(task).is_some_and(|held| Arc::ptr_eq(&held, layer)) {
+            if !holdings.store.task(task).is_some_and(|held| Arc::ptr_eq(&held, layer)) {
                 return Err(Missing::yet("the layer was evicted from this peer's store"));
             }
             if done == total {

@@ -28,7 +28,7 @@ pub(super) async fn remove(
     }
     if !plan.snapshots.is_empty() {
         // Other cached files of the same commit need its snapshot too.
-        staying.extend(cache.layers().iter().map(|task| task.reference().clone()));
+        staying.extend(cache.tasks().iter().map(|task| task.reference().clone()));
         let needed: Vec<_> = staying.iter().filter_map(Snapshot::kept_for).map(|it| it.task()).collect();
         for snapshot in plan.snapshots.iter().filter(|snapshot| !needed.contains(&snapshot.task())) {
             remove_part(cache, vec![snapshot.task()]).await?;

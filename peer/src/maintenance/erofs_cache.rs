@@ -20,7 +20,7 @@ use containerd_client::services::v1::snapshots::ListSnapshotsRequest;
 use containerd_client::services::v1::snapshots::snapshots_client::SnapshotsClient;
 use d7y_image::{Codec, ImageUuid, layer_tree, open_unchanged, write_image_head};
 use d7y_peer_engine::cache::CHECK_STORE_EVERY;
-use d7y_store::{Layer, Store, free_bytes};
+use d7y_store::{Store, StoredTask, free_bytes};
 use d7y_types::Sha256Digest;
 use tokio::task::spawn_blocking;
 
@@ -73,52 +73,52 @@ struct Candidates {
     /// Their diff ids, in hex.
     names: HashSet<String>,
     /// Weak, because an evicted layer keeps its room while anybody has it.
-    whole: Vec<Weak<Layer>>,
+    whole: Vec<Weak<StoredTask>>,
 }
 
 impl Candidates {
     fn of(store: &Store) -> Self {
         let mut found = Self::default();
-        for layer in store.layers().iter().filter(|layer| is_named_by_diff_id(layer.reference())) {
-            let is_whole = layer.readable().is_full();
-            found.state.insert((layer.digest(), is_whole, store.budget().yields_to_pods(layer.digest())));
-            found.names.insert(layer.content_digest().to_hex());
-            found.whole.extend(is_whole.then(|| Arc::downgrade(layer)));
+        for task in store.tasks().iter().filter(|task| is_named_by_diff_id(task.reference())) {
+            let is_whole = task.readable().is_full();
+            found.state.insert((task.digest(), is_whole, store.budget().yields_to_pods(task.digest())));
+            found.names.insert(task.content_digest().to_hex());
+            found.whole.extend(is_whole.then(|| Arc::downgrade(task)));
         }
         found
     }
 }
 
-async fn add_all(services: &Services, store: &Arc<Store>, directory: &Path, layers: Vec<Weak<Layer>>) {
-    for layer in layers {
-        let Some(layer) = layer.upgrade().filter(|layer| store.holds(layer)) else { continue };
-        let digest = layer.digest();
-        if let Err(error) = add(services, store, directory, layer).await {
+async fn add_all(services: &Services, store: &Arc<Store>, directory: &Path, layers: Vec<Weak<StoredTask>>) {
+    for task in layers {
+        let Some(task) = task.upgrade().filter(|task| store.holds(task)) else { continue };
+        let digest = task.digest();
+        if let Err(error) = add(services, store, directory, task).await {
             tracing::warn!(layer = %digest, "failed to add a layer to erofsCache, so containerd will download it: {error:#}");
         }
     }
 }
 
-async fn add(services: &Services, store: &Arc<Store>, directory: &Path, layer: Arc<Layer>) -> Result<()> {
-    let name = layer.content_digest().to_hex();
+async fn add(services: &Services, store: &Arc<Store>, directory: &Path, task: Arc<StoredTask>) -> Result<()> {
+    let name = task.content_digest().to_hex();
     let entry = directory.join(&name[..2]).join(&name).with_extension(ENTRY);
     // Every image that names its diff id has an entry, and nobody is asked for a proof.
     if tokio::fs::try_exists(&entry).await?
-        || (services.engine.access.asks_for_tickets() && !services.engine.access.is_public(&layer).await)
+        || (services.engine.access.asks_for_tickets() && !services.engine.access.is_public(&task).await)
     {
         return Ok(());
     }
     let store = store.clone();
     spawn_blocking(move || {
-        let written = write(&layer, &entry, store.budget().floor_bytes(layer.digest()));
+        let written = write(&task, &entry, store.budget().floor_bytes(task.digest()));
         written.inspect_err(|_| drop(fs::remove_file(entry.with_extension(UNFINISHED))))
     })
     .await?
 }
 
 /// Checks each chunk once more: no scrub looks at an entry.
-fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
-    let index = open_unchanged(&layer.signed_index()?)?;
+fn write(task: &StoredTask, entry: &Path, floor_bytes: u64) -> Result<()> {
+    let index = open_unchanged(&task.signed_index()?)?;
     let tree = layer_tree(&index)?;
     if may_be_erofs(tree.node_count(), index.diff_id) {
         return Ok(());
@@ -139,7 +139,7 @@ fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
         ensure!(is_free(floor_bytes), "other writers have taken the disk's free space");
         let range = chunk.device_range();
         data.resize(range.length as usize, 0);
-        layer.read_device(&mut data, range.offset)?;
+        task.read_device(&mut data, range.offset)?;
         ensure!(blake3::hash(&data) == chunk.hash.0, "the chunk at byte {} is damaged", range.offset);
         file.write_all_at(&data, start + range.offset)?;
     }

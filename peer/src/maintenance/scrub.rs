@@ -7,7 +7,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d7y_store::{Layer, Scrub, Scrubbed, Store, StoreError};
+use d7y_store::{Scrub, Scrubbed, Store, StoreError, StoredTask};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -33,7 +33,7 @@ pub struct Scrubber {
 }
 
 struct PendingRepair {
-    layer: Weak<Layer>,
+    task: Weak<StoredTask>,
     chunks: Vec<u32>,
 }
 
@@ -48,14 +48,14 @@ impl Scrubber {
         loop {
             let began = Instant::now();
             // Weak: a pass takes hours, and an evicted layer must not keep its space.
-            let layers: Vec<_> = self.store.layers().iter().map(Arc::downgrade).collect();
-            for layer in layers {
+            let layers: Vec<_> = self.store.tasks().iter().map(Arc::downgrade).collect();
+            for task in layers {
                 // Since the pass began another may have taken its place, under the same name.
-                let Some(layer) = layer.upgrade().filter(|layer| self.store.holds(layer)) else { continue };
-                if let Err(error) = self.scrub(&layer).await
-                    && self.store.holds(&layer)
+                let Some(task) = task.upgrade().filter(|task| self.store.holds(task)) else { continue };
+                if let Err(error) = self.scrub(&task).await
+                    && self.store.holds(&task)
                 {
-                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to check a cached layer for disk corruption");
+                    tracing::warn!(layer = %task.digest(), error = chain(&error), "failed to check a cached layer for disk corruption");
                 }
             }
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -78,30 +78,30 @@ impl Scrubber {
         {
             return;
         }
-        for PendingRepair { layer, mut chunks } in std::mem::take(&mut self.pending_repairs) {
-            let Some(layer) = layer.upgrade().filter(|layer| self.store.holds(layer)) else {
+        for PendingRepair { task, mut chunks } in std::mem::take(&mut self.pending_repairs) {
+            let Some(task) = task.upgrade().filter(|task| self.store.holds(task)) else {
                 continue;
             };
-            chunks.retain(|number| !layer.readable().get(*number));
-            self.refetch(&layer, Lost { data: chunks, ..Lost::default() }).await;
+            chunks.retain(|number| !task.readable().get(*number));
+            self.refetch(&task, Lost { data: chunks, ..Lost::default() }).await;
         }
         self.asked = Instant::now();
     }
 
-    async fn scrub(&mut self, layer: &Arc<Layer>) -> Result<(), StoreError> {
-        let (store, of) = (self.store.clone(), layer.clone());
+    async fn scrub(&mut self, task: &Arc<StoredTask>) -> Result<(), StoreError> {
+        let (store, of) = (self.store.clone(), task.clone());
         let begun = blocking(move || {
             let scrub = Scrub::begin(&store, &of)?;
             let index_whole = scrub.check_files()?;
             Ok((scrub, index_whole))
         });
         let Some((mut scrub, index_whole)) = begun.await? else { return Ok(()) };
-        if !index_whole && !self.services.engine.downloader.replace_index(layer).await? {
-            tracing::warn!(layer = %layer.digest(), "a mounted layer has a damaged index; restart d7y-peer to download it again");
+        if !index_whole && !self.services.engine.downloader.replace_index(task).await? {
+            tracing::warn!(layer = %task.digest(), "a mounted layer has a damaged index; restart d7y-peer to download it again");
         }
-        let numbers: Vec<u32> = (0..layer.chunk_count()).collect();
+        let numbers: Vec<u32> = (0..task.chunk_count()).collect();
         for numbers in numbers.chunks(TURN_CHUNKS) {
-            if !self.store.holds(layer) {
+            if !self.store.holds(task) {
                 return Ok(());
             }
             let (numbers, began) = (numbers.to_vec(), Instant::now());
@@ -119,7 +119,7 @@ impl Scrubber {
             scrub = again;
             let mut lost = Lost::default();
             looks.iter().for_each(|(number, look)| lost.note(*number, look));
-            self.refetch(layer, lost).await;
+            self.refetch(task, lost).await;
             self.ask_again().await;
             let bytes = looks.iter().map(|(_, look)| look.read_bytes).sum();
             self.pace(began, bytes).await;
@@ -127,21 +127,21 @@ impl Scrubber {
         Ok(())
     }
 
-    async fn refetch(&mut self, layer: &Arc<Layer>, lost: Lost) {
+    async fn refetch(&mut self, task: &Arc<StoredTask>, lost: Lost) {
         if lost.is_empty() {
             return;
         }
         let mut chunks = lost.data.clone();
-        let Err(error) = self.services.engine.downloader.refetch(layer, lost).await else { return };
-        tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download damaged chunks again");
-        chunks.retain(|number| !layer.readable().get(*number));
+        let Err(error) = self.services.engine.downloader.refetch(task, lost).await else { return };
+        tracing::warn!(layer = %task.digest(), error = chain(&error), "failed to download damaged chunks again");
+        chunks.retain(|number| !task.readable().get(*number));
         if self.pending_repairs.is_empty() {
             self.asked = Instant::now();
         }
-        let layer = Arc::downgrade(layer);
-        match self.pending_repairs.iter_mut().find(|pending_repairs| pending_repairs.layer.ptr_eq(&layer)) {
+        let task = Arc::downgrade(task);
+        match self.pending_repairs.iter_mut().find(|pending| pending.task.ptr_eq(&task)) {
             Some(pending_repairs) => pending_repairs.chunks.extend(chunks),
-            None => self.pending_repairs.push(PendingRepair { layer, chunks }),
+            None => self.pending_repairs.push(PendingRepair { task, chunks }),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_store::{Layer, Scrub, Store, Unwritten};
+use d7y_store::{Scrub, Store, StoredTask, Unwritten};
 
 use crate::services::Services;
 use d7y_peer_engine::failure::chain;
@@ -20,28 +20,28 @@ pub async fn watch(services: Arc<Services>, store: Arc<Store>) {
     loop {
         tokio::time::sleep(EVERY).await;
         store.rest(EVERY);
-        for layer in store.layers().into_iter().filter(|layer| layer.has_written()) {
-            let (store, written) = (store.clone(), layer.clone());
+        for task in store.tasks().into_iter().filter(|task| task.has_written()) {
+            let (store, written) = (store.clone(), task.clone());
             let looked = tokio::task::spawn_blocking(move || write_out(&store, &written)).await;
             let Ok(Some(lost)) = looked else {
-                refused_before.remove(&layer.digest());
+                refused_before.remove(&task.digest());
                 continue;
             };
             // Once: a disk that goes on refusing would be given the same again every minute. Readers still ask.
-            if refused_before.insert(layer.digest())
-                && let Err(error) = services.engine.downloader.refetch(&layer, lost).await
+            if refused_before.insert(task.digest())
+                && let Err(error) = services.engine.downloader.refetch(&task, lost).await
             {
-                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download chunks again after a disk write error");
+                tracing::warn!(layer = %task.digest(), error = chain(&error), "failed to download chunks again after a disk write error");
             }
         }
     }
 }
 
 /// Writes a layer out and returns the lost chunks, if the disk has refused any.
-fn write_out(store: &Arc<Store>, layer: &Arc<Layer>) -> Option<Lost> {
-    let Unwritten { error, chunks } = layer.write_out()?;
-    tracing::warn!(layer = %layer.digest(), chunks = chunks.len(), %error, "failed to write a layer to disk; checking it again");
-    let mut scrub = Scrub::begin(store, layer).ok()?;
+fn write_out(store: &Arc<Store>, task: &Arc<StoredTask>) -> Option<Lost> {
+    let Unwritten { error, chunks } = task.write_out()?;
+    tracing::warn!(layer = %task.digest(), chunks = chunks.len(), %error, "failed to write a layer to disk; checking it again");
+    let mut scrub = Scrub::begin(store, task).ok()?;
     let mut lost = Lost::default();
     for number in chunks {
         lost.note(number, &scrub.check(number).unwrap_or_default());

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use d7y_store::{Layer, Scrub, Store};
+use d7y_store::{Scrub, Store, StoredTask};
 use fixture::CHUNK_BYTES;
 use rustix::fs::{Advice, fadvise};
 use rustix::time::{ClockId, clock_gettime};
@@ -60,7 +60,7 @@ fn main() {
 }
 
 /// A layer whose chunks compress to about the half.
-fn filled(store: &Store, chunks: usize) -> Arc<Layer> {
+fn filled(store: &Store, chunks: usize) -> Arc<StoredTask> {
     let mut noise = blake3::Hasher::new().update(b"noise").finalize_xof();
     let data = (0..chunks).map(|_| {
         let mut data = vec![0; CHUNK_BYTES];
@@ -71,11 +71,11 @@ fn filled(store: &Store, chunks: usize) -> Arc<Layer> {
     fixture::commit(store, &fixture, chunks)
 }
 
-fn pass(store: &Arc<Store>, layer: &Arc<Layer>, pace: Option<u64>, stop: &AtomicBool) -> u64 {
-    let mut scrub = Scrub::begin(store, layer).unwrap();
+fn pass(store: &Arc<Store>, task: &Arc<StoredTask>, pace: Option<u64>, stop: &AtomicBool) -> u64 {
+    let mut scrub = Scrub::begin(store, task).unwrap();
     assert!(scrub.check_files().unwrap());
     let (began, mut bytes) = (Instant::now(), 0);
-    for number in 0..layer.chunk_count() {
+    for number in 0..task.chunk_count() {
         if stop.load(Ordering::Relaxed) {
             break;
         }

@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use crate::error::StoreError;
-use crate::layer::{Layer, PUBLIC};
 use crate::staging::REFERENCE;
 use crate::store::Store;
+use crate::task::{PUBLIC, StoredTask};
 use crate::wall_clock::{MarkTime, WallClock};
 
 /// The [`WallClock`] by which the time of [`REFERENCE`] was set.
@@ -28,44 +28,44 @@ pub enum Visibility {
 
 impl Store {
     /// Not synced, and of a small file in memory only: a mark that is lost costs one request.
-    pub fn mark_public(&self, layer: &Arc<Layer>) -> Result<(), StoreError> {
-        if layer.public.swap(true, Ordering::Relaxed) || layer.is_small() {
+    pub fn mark_public(&self, task: &Arc<StoredTask>) -> Result<(), StoreError> {
+        if task.public.swap(true, Ordering::Relaxed) || task.is_small() {
             return Ok(());
         }
-        self.mark(layer, PUBLIC, "")
+        self.mark(task, PUBLIC, "")
     }
 
     /// Notes that a repository has let this node read a layer just now. Not synced either.
-    pub fn mark_proven(&self, layer: &Arc<Layer>, repository: &str) -> Result<(), StoreError> {
-        self.mark(layer, &proof_of(repository), &WallClock::now().to_string())
+    pub fn mark_proven(&self, task: &Arc<StoredTask>, repository: &str) -> Result<(), StoreError> {
+        self.mark(task, &proof_of(repository), &WallClock::now().to_string())
     }
 
     /// Notes that a layer's index has come just now, which is the first proof for its own repository.
-    pub fn mark_arrival(&self, layer: &Arc<Layer>) -> Result<(), StoreError> {
-        let path = layer.file(REFERENCE);
+    pub fn mark_arrival(&self, task: &Arc<StoredTask>) -> Result<(), StoreError> {
+        let path = task.file(REFERENCE);
         File::open(&path)
             .and_then(|file| file.set_modified(SystemTime::now()))
             .map_err(StoreError::io(path))?;
-        self.mark(layer, ARRIVAL_CLOCK, &WallClock::now().to_string())
+        self.mark(task, ARRIVAL_CLOCK, &WallClock::now().to_string())
     }
 
     /// Records a repository's answer to a request without a login. Not synced: the peer asks again for a mark that is lost.
     pub fn mark_visibility(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         repository: &str,
         visibility: Visibility,
     ) -> Result<(), StoreError> {
-        self.mark(layer, &visibility_mark(repository, visibility), "")
+        self.mark(task, &visibility_mark(repository, visibility), "")
     }
 
-    fn mark(&self, layer: &Arc<Layer>, name: &str, content: &str) -> Result<(), StoreError> {
+    fn mark(&self, task: &Arc<StoredTask>, name: &str, content: &str) -> Result<(), StoreError> {
         // After an eviction the directory may be that of another table.
         let _naming = self.contents.naming.lock();
-        if !self.holds(layer) {
+        if !self.holds(task) {
             return Ok(());
         }
-        let path = layer.file(name);
+        let path = task.file(name);
         File::create(&path)
             .and_then(|mut mark| {
                 // On a full disk the mark counts without its content.
@@ -76,7 +76,7 @@ impl Store {
     }
 }
 
-impl Layer {
+impl StoredTask {
     /// Known to all who have the task's table, and not by its [`Self::pack`].
     pub fn table_key(&self) -> [u8; 32] {
         self.table_key

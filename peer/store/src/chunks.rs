@@ -7,10 +7,10 @@ use d7y_image::{Chunk, Codec, LayerIndex, LayerTrace, Spans, TrustError};
 use d7y_types::ByteRange;
 
 use crate::error::StoreError;
-use crate::layer::Layer;
+use crate::task::StoredTask;
 use crate::verify::{hash, verified};
 
-impl Layer {
+impl StoredTask {
     pub fn chunk_count(&self) -> u32 {
         self.table.prefixes.len() as u32
     }

@@ -17,10 +17,10 @@ use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::format;
 use crate::holds::{Holds, Owner};
-use crate::layer::Layer;
 use crate::room::Shortage;
 use crate::segments::Segments;
 use crate::staging::StagingArea;
+use crate::task::StoredTask;
 
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
@@ -34,9 +34,9 @@ pub struct StoreOptions {
 #[derive(Debug)]
 pub(crate) struct Contents {
     pub options: StoreOptions,
-    pub layers: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
+    pub tasks: Mutex<HashMap<Sha256Digest, Arc<StoredTask>>>,
     /// The small files that are in use, or were a moment ago. Taken before the catalogue of `segments`.
-    pub loaded: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
+    pub loaded: Mutex<HashMap<Sha256Digest, Arc<StoredTask>>>,
     pub segments: Arc<Segments>,
     pub holds: Arc<Holds>,
     /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
@@ -71,7 +71,7 @@ impl Contents {
         Ok(Self {
             segments: Arc::new(Segments::open(directory.join("segments"))?),
             options,
-            layers: Mutex::default(),
+            tasks: Mutex::default(),
             loaded: Mutex::default(),
             holds: Arc::default(),
             naming: Mutex::default(),
@@ -89,26 +89,26 @@ impl Contents {
     }
 
     /// All but the small files that are at rest.
-    pub fn all(&self) -> Vec<Arc<Layer>> {
-        let mut all: Vec<_> = self.layers.lock().values().cloned().collect();
+    pub fn all(&self) -> Vec<Arc<StoredTask>> {
+        let mut all: Vec<_> = self.tasks.lock().values().cloned().collect();
         all.extend(self.loaded.lock().values().cloned());
         all
     }
 
     /// The layer is this store's own, and what it keeps is counted.
-    pub fn take_in(&self, layer: Arc<Layer>) {
-        layer.backlog.write_to(Arc::<Layer>::downgrade(&layer));
-        let mut layers = self.layers.lock();
-        layer.kept.join(self.total_of(layer.digest()));
-        layers.insert(layer.digest(), layer);
+    pub fn take_in(&self, task: Arc<StoredTask>) {
+        task.backlog.write_to(Arc::<StoredTask>::downgrade(&task));
+        let mut layers = self.tasks.lock();
+        task.kept.join(self.total_of(task.digest()));
+        layers.insert(task.digest(), task);
     }
 
     pub fn staging_area(&self) -> StagingArea {
         StagingArea { total_bytes: self.staged_bytes.clone(), buffer: self.buffer.clone() }
     }
 
-    pub fn peek(&self, task: Sha256Digest) -> Option<Arc<Layer>> {
-        let layer = self.layers.lock().get(&task).cloned();
+    pub fn peek(&self, task: Sha256Digest) -> Option<Arc<StoredTask>> {
+        let layer = self.tasks.lock().get(&task).cloned();
         layer.or_else(|| self.loaded.lock().get(&task).cloned())
     }
 
@@ -127,11 +127,11 @@ impl Contents {
 
     /// After a change of what is spared.
     pub fn count_anew(&self) {
-        let layers = self.layers.lock();
-        layers.values().for_each(|layer| layer.kept.join(self.total_of(layer.digest())));
+        let layers = self.tasks.lock();
+        layers.values().for_each(|task| task.kept.join(self.total_of(task.digest())));
     }
 
-    pub fn layer_path(&self, digest: Sha256Digest) -> PathBuf {
+    pub fn task_path(&self, digest: Sha256Digest) -> PathBuf {
         self.options.directory.join("layers").join(digest.to_hex())
     }
 
@@ -156,16 +156,16 @@ impl Contents {
     }
 
     /// Deletes what `layers` does not have any more; has it again when its name cannot be taken away. `naming` is held.
-    pub fn delete_layer(&self, layer: &Arc<Layer>) -> Result<(), StoreError> {
+    pub fn delete_task(&self, task: &Arc<StoredTask>) -> Result<(), StoreError> {
         // Deleted in place and killed half-way, bits could outlive their data.
-        let leaving = self.set_aside(&self.layer_path(layer.digest())).inspect_err(|_| {
-            self.take_in(layer.clone());
+        let leaving = self.set_aside(&self.task_path(task.digest())).inspect_err(|_| {
+            self.take_in(task.clone());
         })?;
         leaving.iter().for_each(|path| disk::delete(path));
         Ok(())
     }
 
-    pub fn let_go(&self, is_to_go: impl Fn(&Arc<Layer>) -> bool) {
-        self.loaded.lock().retain(|_, layer| !is_to_go(layer));
+    pub fn let_go(&self, is_to_go: impl Fn(&Arc<StoredTask>) -> bool) {
+        self.loaded.lock().retain(|_, task| !is_to_go(task));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Store::find_duplicates`] looks once per layer, when its index has become known: it walks the chunk tables of all layers
 //! and notes for what is missing which other layer holds the same bytes. From
-//! then on such a chunk counts as one that need not be fetched ([`Layer::counts_on`]). [`Store::take_duplicate`] brings it:
+//! then on such a chunk counts as one that need not be fetched ([`StoredTask::counts_on`]). [`Store::take_duplicate`] brings it:
 //! when a reader wants it, or at its turn.
 //!
 //! The device's part is cloned where the file system can (XFS, btrfs): the bytes are then on disk once. Elsewhere they
@@ -23,9 +23,9 @@ use parking_lot::RwLock;
 use crate::buffer::DiskLag;
 use crate::error::StoreError;
 use crate::form::Forms;
-use crate::layer::Layer;
 use crate::store::Store;
 use crate::table::prefix;
+use crate::task::StoredTask;
 use crate::verify::hash;
 
 /// The chunks that a layer may still take from others, by their numbers. `None` before the search.
@@ -36,7 +36,7 @@ pub(crate) struct Duplicates(RwLock<Option<BTreeMap<u32, Duplicate>>>);
 #[derive(Debug, Clone)]
 struct Duplicate {
     /// Weak: an evicted layer must not keep its space.
-    source: Weak<Layer>,
+    source: Weak<StoredTask>,
     /// The chunk's number in the source.
     of: u32,
 }
@@ -47,7 +47,7 @@ impl Duplicates {
     }
 }
 
-impl Layer {
+impl StoredTask {
     /// True when [`Store::find_duplicates`] has been here.
     pub fn has_looked_for_duplicates(&self) -> bool {
         self.duplicates.0.read().is_some()
@@ -67,34 +67,32 @@ impl Layer {
 impl Store {
     /// Notes which missing chunks of the layer lie in other layers here; returns how many. Only for a table whose signer is trusted: to name a
     /// chunk's hash is enough to be given its bytes.
-    pub fn find_duplicates(&self, layer: &Layer) -> Result<usize, StoreError> {
-        let wanted = Wanted::of(layer, self.keeps_devices())?;
+    pub fn find_duplicates(&self, task: &StoredTask) -> Result<usize, StoreError> {
+        let wanted = Wanted::of(task, self.keeps_devices())?;
         let mut found = BTreeMap::new();
-        if !wanted.hashes.is_empty() && !layer.is_small() {
-            let others =
-                self.layers().into_iter().filter(|other| !other.is_small() && may_take(layer, other));
+        if !wanted.hashes.is_empty() && !task.is_small() {
+            let others = self.tasks().into_iter().filter(|other| !other.is_small() && may_take(task, other));
             others.for_each(|source| wanted.look_in(&source, self.keeps_devices(), &mut found));
         }
         let count = found.len();
-        *layer.duplicates.0.write() = Some(found);
+        *task.duplicates.0.write() = Some(found);
         Ok(count)
     }
 
     /// Takes a chunk from the other layer that was found to hold it. False when that layer has gone, or its bytes are
     /// not what they should be: then the chunk is to be fetched.
-    pub fn take_duplicate(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        let found = layer.duplicates.0.read().as_ref().and_then(|found| found.get(&number).cloned());
+    pub fn take_duplicate(&self, task: &StoredTask, number: u32) -> Result<bool, StoreError> {
+        let found = task.duplicates.0.read().as_ref().and_then(|found| found.get(&number).cloned());
         let Some(Duplicate { source, of }) = found else { return Ok(false) };
-        let is_here =
-            if self.keeps_devices() { layer.has_data(number) } else { layer.shareable().get(number) };
+        let is_here = if self.keeps_devices() { task.has_data(number) } else { task.shareable().get(number) };
         let taken = match source.upgrade().filter(|source| !is_here && self.holds(source)) {
-            Some(source) => Transfer { store: self, source: &source, of, layer, number }.run(),
+            Some(source) => Transfer { store: self, source: &source, of, task, number }.run(),
             None => Ok(false),
         };
-        layer.duplicates.0.write().as_mut().and_then(|found| found.remove(&number));
+        task.duplicates.0.write().as_mut().and_then(|found| found.remove(&number));
         if let Ok(true) = taken {
-            let bytes = u64::from(layer.chunk(number)?.frame_bytes);
-            layer.reused_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let bytes = u64::from(task.chunk(number)?.frame_bytes);
+            task.reused_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.reused_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         taken
@@ -111,9 +109,9 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn of(layer: &Layer, devices: bool) -> Result<Self, StoreError> {
-        let chunks = layer.chunks()?;
-        let is_here = |n| layer.may_give(n, devices) || (!devices && layer.has_frame(n));
+    fn of(task: &StoredTask, devices: bool) -> Result<Self, StoreError> {
+        let chunks = task.chunks()?;
+        let is_here = |n| task.may_give(n, devices) || (!devices && task.has_frame(n));
         let absent = |(n, chunk): &(u32, &Chunk)| chunk.codec != Codec::Zero && !is_here(*n);
         let missing = (0u32..).zip(&*chunks).filter(absent);
         let mut hashes: Vec<_> = missing.map(|(n, chunk)| (prefix(chunk), n)).collect();
@@ -128,7 +126,7 @@ impl Wanted {
     }
 
     /// Reads the table of the other layer only where a hash begins alike and nobody before it had the chunk.
-    fn look_in(&self, source: &Arc<Layer>, devices: bool, found: &mut BTreeMap<u32, Duplicate>) {
+    fn look_in(&self, source: &Arc<StoredTask>, devices: bool, found: &mut BTreeMap<u32, Duplicate>) {
         let mut held = None;
         for (of, prefix) in (0u32..).zip(&source.table.prefixes) {
             let (word, bit) = place(*prefix, self.filter.len());
@@ -156,11 +154,11 @@ impl Wanted {
 }
 
 /// The digests of a seekable layer are what its author says: who knows that of another repository's file is not to have the file.
-fn may_take(layer: &Layer, from: &Layer) -> bool {
-    let (own, other) = (layer.reference(), from.reference());
+fn may_take(task: &StoredTask, from: &StoredTask) -> bool {
+    let (own, other) = (task.reference(), from.reference());
     // The registry's port counts.
     let is_same_repository = (own.host(), own.repository()) == (other.host(), other.repository());
-    layer.digest() != from.digest() && (!own.is_seekable() || is_same_repository)
+    task.digest() != from.digest() && (!own.is_seekable() || is_same_repository)
 }
 
 fn place(prefix: u32, words: usize) -> (usize, u64) {
@@ -175,9 +173,9 @@ fn same_frame(a: &Chunk, b: &Chunk) -> bool {
 /// One chunk on its way from one layer to another.
 struct Transfer<'a> {
     store: &'a Store,
-    source: &'a Layer,
+    source: &'a StoredTask,
     of: u32,
-    layer: &'a Layer,
+    task: &'a StoredTask,
     number: u32,
 }
 
@@ -186,27 +184,27 @@ type Frame = (Vec<u8>, Vec<u8>);
 
 impl Transfer<'_> {
     fn run(&self) -> Result<bool, StoreError> {
-        let Self { store, source, of, layer, number } = *self;
+        let Self { store, source, of, task, number } = *self;
         source.recheck().chunk(of)?;
-        let chunk = &layer.chunk(number)?;
+        let chunk = &task.chunk(number)?;
         // Counts as a use, so that the room for the copy is not taken from its source.
-        store.layer(source.digest());
+        store.task(source.digest());
         let (encoded, decoded) = self.frame(chunk)?.unzip();
         let bytes = chunk.bytes() + encoded.as_ref().map_or(0, Vec::len) as u64;
-        store.budget.make_room_for(bytes, layer.reference(), layer.digest())?;
+        store.budget.make_room_for(bytes, task.reference(), task.digest())?;
 
         let is_cloned = self.fills_device()
             && source.readable().get(of)
             && store.clones()
-            && layer.writer().clone_data(number, source, of)?;
+            && task.writer().clone_data(number, source, of)?;
         let data =
             (self.fills_device() && !is_cloned).then(|| decoded.or_else(|| self.data(chunk))).flatten();
         let (frame, data) = (encoded.as_deref(), data.as_deref());
         if self.may_buffer() {
-            let raw = || data.filter(|_| layer.is_uncompressed())?.get(..chunk.frame_bytes as usize);
-            layer.writer().keep(number, Forms { frame: frame.or_else(raw), data, may_discard: false })?;
+            let raw = || data.filter(|_| task.is_uncompressed())?.get(..chunk.frame_bytes as usize);
+            task.writer().keep(number, Forms { frame: frame.or_else(raw), data, may_discard: false })?;
         } else {
-            layer.writer().write_forms(number, frame, data)?;
+            task.writer().write_forms(number, frame, data)?;
         }
         Ok(if self.fills_device() { is_cloned || data.is_some() } else { frame.is_some() })
     }
@@ -214,12 +212,12 @@ impl Transfer<'_> {
     /// Only containers gain from buffered copies. These cannot be discarded, so they leave half of the buffer to downloads.
     fn may_buffer(&self) -> bool {
         self.store.keeps_devices()
-            && !self.layer.reference().is_verbatim()
+            && !self.task.reference().is_verbatim()
             && *self.store.watch_disk().borrow() != DiskLag::Full
     }
 
     fn fills_device(&self) -> bool {
-        self.store.keeps_devices() || self.layer.is_uncompressed()
+        self.store.keeps_devices() || self.task.is_uncompressed()
     }
 
     /// The other layer's frame, when it is what peers would expect of this layer.

@@ -19,16 +19,16 @@
 //! A file or an uncompressed layer has neither pack nor bits of one: it lies on its device as it is, and its pieces travel so.
 //!
 //! A small file has no directory (`docs/adr/0020`). It is staged in memory, and appended to a segment once it is whole. At rest it is an
-//! entry in a catalogue, of which [`Store::layer`] and [`Store::layers`] know nothing. [`Store::load`] reads its record, hashes the
-//! piece, and makes a [`Layer`] of it whose device is a sealed file in memory: no descriptor of a segment leaves this crate. Segments
+//! entry in a catalogue, of which [`Store::task`] and [`Store::tasks`] know nothing. [`Store::load`] reads its record, hashes the
+//! piece, and makes a [`StoredTask`] of it whose device is a sealed file in memory: no descriptor of a segment leaves this crate. Segments
 //! are evicted as a whole; what is pinned or was used is appended anew first.
 //!
 //! While the disk is behind, verified chunks wait in the write buffer. They can be read and uploaded from there, and have no bit yet.
 //!
 //! Order of writes: data, then the bit. The page cache keeps both over a kill of the process. After a crash of the
 //! machine the bits may be ahead of the data, so the first open in a new boot sets them aside as claims; a chunk counts
-//! again once it is hashed ([`Layer::recheck`]), when a reader wants it or at its turn.
-//! A disk may refuse what the page cache has taken: [`Layer::write_out`] tells.
+//! again once it is hashed ([`StoredTask::recheck`]), when a reader wants it or at its turn.
+//! A disk may refuse what the page cache has taken: [`StoredTask::write_out`] tells.
 //! One process owns a store; others may read `device` and `device.bits` of it, which change only from 0 to 1 as long as
 //! the disk keeps what it was given. The kernel may have the device of a complete layer mounted (`docs/adr/0004`): what a
 //! set bit vouches for is never punched or cut off again, nor written, except by [`Scrub`] with the bytes that should be
@@ -49,7 +49,6 @@ mod form;
 mod format;
 mod health;
 mod holds;
-mod layer;
 mod reference;
 mod retained;
 mod room;
@@ -60,6 +59,7 @@ mod staging;
 mod store;
 mod summary;
 mod table;
+mod task;
 mod uncached;
 mod unverified;
 mod verify;
@@ -81,8 +81,6 @@ pub use contents::StoreOptions;
 pub use error::StoreError;
 pub use format::stored_format;
 pub use holds::Hold;
-pub use layer::recheck::Recheck;
-pub use layer::{Layer, LayerPaths};
 pub use reference::FrameLocation;
 pub use room::{RESERVE_BYTES, Shortage, file_system_bytes, free_bytes};
 pub use scrub::{Scrub, Scrubbed};
@@ -92,6 +90,8 @@ pub use store::scratch::Scratch;
 pub use store::small::Page;
 pub use store::{Recovered, Store};
 pub use summary::Summary;
+pub use task::recheck::Recheck;
+pub use task::{StoredTask, TaskPaths};
 pub use verify::{Verified, VerifyError, decode_chunk, verified};
 pub use wall_clock::MarkTime;
 pub use written::Unwritten;

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use d7y_chassis::durable::{self, Readers};
 
 use crate::error::StoreError;
-use crate::layer::{Layer, RETAINED};
+use crate::task::{RETAINED, StoredTask};
 
-impl Layer {
+impl StoredTask {
     /// It is not evicted from now on, also after a restart. It still counts towards the limit.
     pub fn retain(&self) -> Result<(), StoreError> {
         let path = self.file(RETAINED);

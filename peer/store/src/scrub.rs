@@ -20,9 +20,9 @@ use rustix::io::Errno;
 use crate::disk::BOOT;
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of};
-use crate::layer::Layer;
 use crate::reference::KeptReference;
 use crate::store::Store;
+use crate::task::StoredTask;
 use crate::uncached::Uncached;
 use crate::unverified::replace;
 
@@ -30,7 +30,7 @@ use crate::unverified::replace;
 #[derive(Debug)]
 pub struct Scrub {
     store: Arc<Store>,
-    layer: Arc<Layer>,
+    task: Arc<StoredTask>,
     device: Uncached,
     /// A file has none.
     pack: Option<Uncached>,
@@ -46,77 +46,77 @@ pub struct Scrubbed {
 }
 
 impl Scrub {
-    pub fn begin(store: &Arc<Store>, layer: &Arc<Layer>) -> Result<Self, StoreError> {
+    pub fn begin(store: &Arc<Store>, task: &Arc<StoredTask>) -> Result<Self, StoreError> {
         let open = |name: &str| {
-            let opened = match layer.is_small() {
+            let opened = match task.is_small() {
                 // Its record was hashed when it was loaded.
-                true => layer.device_file().try_clone().map(Uncached::in_memory),
-                false => Uncached::open(&layer.file(name)),
+                true => task.device_file().try_clone().map(Uncached::in_memory),
+                false => Uncached::open(&task.file(name)),
             };
-            opened.map_err(StoreError::io(layer.file(name)))
+            opened.map_err(StoreError::io(task.file(name)))
         };
-        let (device, pack) = (open(DEVICE)?, layer.has_pack().then(|| open(PACK)).transpose()?);
-        Ok(Self { store: store.clone(), layer: layer.clone(), device, pack })
+        let (device, pack) = (open(DEVICE)?, task.has_pack().then(|| open(PACK)).transpose()?);
+        Ok(Self { store: store.clone(), task: task.clone(), device, pack })
     }
 
     /// Compares the layer's small files with what this process knows, and writes anew what differs. False when the index
     /// is damaged: of that nothing else is here.
     pub fn check_files(&self) -> Result<bool, StoreError> {
-        let (layer, store) = (&self.layer, &self.store);
-        if layer.is_small() {
+        let (task, store) = (&self.task, &self.store);
+        if task.is_small() {
             return Ok(true);
         }
-        let forms = [(DEVICE, layer.readable()), (PACK, layer.shareable())];
-        for (form, bits) in forms.into_iter().filter(|(form, _)| *form == DEVICE || layer.has_pack()) {
+        let forms = [(DEVICE, task.readable()), (PACK, task.shareable())];
+        for (form, bits) in forms.into_iter().filter(|(form, _)| *form == DEVICE || task.has_pack()) {
             let name = &bits_of(form);
-            if bits.repair().map_err(StoreError::io(layer.file(name)))? {
-                store.found_damaged_file(layer, name);
+            if bits.repair().map_err(StoreError::io(task.file(name)))? {
+                store.found_damaged_file(task, name);
             }
         }
-        let reference = KeptReference::write(layer.reference());
-        let unchecked = KeptReference::write_unchecked(layer.reference());
+        let reference = KeptReference::write(task.reference());
+        let unchecked = KeptReference::write_unchecked(task.reference());
         for (name, wanted) in [("reference.json", reference.as_slice()), ("boot", BOOT.as_bytes())] {
-            let path = layer.file(name);
+            let path = task.file(name);
             let found = read(&path).map_err(StoreError::io(&path))?;
             if found != wanted {
                 if found != unchecked {
-                    store.found_damaged_file(layer, name);
+                    store.found_damaged_file(task, name);
                 }
                 replace(&path, wanted).map_err(StoreError::io(&path))?;
             }
         }
-        let path = layer.file("index");
+        let path = task.file("index");
         let whole = match read(&path).map_err(StoreError::io(&path)) {
-            Ok(signed) => layer.check_index(&signed).is_ok(),
+            Ok(signed) => task.check_index(&signed).is_ok(),
             Err(error) if error.is_unreadable() => false,
             Err(error) => return Err(error),
         };
         if !whole {
-            store.found_damaged_file(layer, "index");
+            store.found_damaged_file(task, "index");
         }
         Ok(whole)
     }
 
     /// Reads what is here of a chunk and mends what can be mended.
     pub fn check(&mut self, number: u32) -> Result<Scrubbed, StoreError> {
-        let layer = self.layer.clone();
-        let chunk = &layer.chunk(number)?;
+        let task = self.task.clone();
+        let chunk = &task.chunk(number)?;
         if chunk.codec == Codec::Zero {
             return self.check_zeros(number, chunk);
         }
         let mut scrubbed = Scrubbed::default();
         let frame = self.decoded_frame(number, chunk, &mut scrubbed);
-        if layer.readable().get(number) {
+        if task.readable().get(number) {
             scrubbed.read_bytes += chunk.bytes();
             if !self.data_is(chunk) {
-                self.store.found_damage(&layer, number);
+                self.store.found_damage(&task, number);
                 scrubbed.data_lost =
                     !self.repair(number, chunk, frame.as_ref().and_then(|f| f.as_deref()))?;
             }
         }
         if let Some(None) = frame {
-            self.store.found_damage(&layer, number);
-            layer.writer().withdraw_frame(number)?;
+            self.store.found_damage(&task, number);
+            task.writer().withdraw_frame(number)?;
             scrubbed.frame_lost = true;
         }
         Ok(scrubbed)
@@ -129,7 +129,7 @@ impl Scrub {
         chunk: &Chunk,
         scrubbed: &mut Scrubbed,
     ) -> Option<Option<Vec<u8>>> {
-        let pack = self.pack.as_mut().filter(|_| self.layer.shareable().get(number))?;
+        let pack = self.pack.as_mut().filter(|_| self.task.shareable().get(number))?;
         scrubbed.read_bytes += u64::from(chunk.frame_bytes);
         let frame = pack.read(chunk.pack_offset, chunk.frame_bytes as usize).ok();
         Some(frame.and_then(|frame| crate::decode_chunk(chunk, frame).ok()))
@@ -137,13 +137,13 @@ impl Scrub {
 
     /// A disk that cannot read its sector is no better than one that reads it wrong.
     fn data_is(&mut self, chunk: &Chunk) -> bool {
-        let (layer, range) = (self.layer.clone(), chunk.device_range());
-        self.read_device(range.offset, range.length as usize).is_ok_and(|data| layer.is_chunk(chunk, &data))
+        let (task, range) = (self.task.clone(), chunk.device_range());
+        self.read_device(range.offset, range.length as usize).is_ok_and(|data| task.is_chunk(chunk, &data))
     }
 
     /// A file's padding may be removed at any time, so it is not read.
     fn read_device(&mut self, offset: u64, bytes: usize) -> io::Result<Cow<'_, [u8]>> {
-        let content_bytes = self.layer.content_bytes().saturating_sub(offset).min(bytes as u64) as usize;
+        let content_bytes = self.task.content_bytes().saturating_sub(offset).min(bytes as u64) as usize;
         let mut data = Cow::Borrowed(self.device.read(offset, content_bytes)?);
         if content_bytes < bytes {
             data.to_mut().resize(bytes, 0);
@@ -154,12 +154,12 @@ impl Scrub {
     /// Writes the chunk's place anew, and gives it up when that was of no use.
     fn repair(&mut self, number: u32, chunk: &Chunk, data: Option<&[u8]>) -> Result<bool, StoreError> {
         let written = data.is_some_and(|data| {
-            self.layer.writer().repair_data(number, chunk.device_range().offset, data).is_ok()
+            self.task.writer().repair_data(number, chunk.device_range().offset, data).is_ok()
         });
         if written && self.data_is(chunk) {
             return Ok(true);
         }
-        self.layer.writer().withdraw_data(number)?;
+        self.task.writer().withdraw_data(number)?;
         Ok(false)
     }
 
@@ -173,13 +173,13 @@ impl Scrub {
             let zeros = self.read_device(found, bytes).is_ok_and(|data| data.iter().all(|byte| *byte == 0));
             if !zeros {
                 damaged = true;
-                let path = StoreError::io(self.layer.file("device"));
-                self.layer.writer().repair_data(number, found, &vec![0; bytes]).map_err(path)?;
+                let path = StoreError::io(self.task.file("device"));
+                self.task.writer().repair_data(number, found, &vec![0; bytes]).map_err(path)?;
             }
             at = found + bytes as u64;
         }
         if damaged {
-            self.store.found_damage(&self.layer, number);
+            self.store.found_damage(&self.task, number);
         }
         Ok(scrubbed)
     }
@@ -191,25 +191,25 @@ impl Scrub {
         match seek(self.device.file(), SeekFrom::Data(at)) {
             Ok(found) if found < end => Ok(Some(found)),
             Ok(_) | Err(Errno::NXIO) => Ok(None),
-            Err(error) => Err(StoreError::io(self.layer.file("device"))(error.into())),
+            Err(error) => Err(StoreError::io(self.task.file("device"))(error.into())),
         }
     }
 }
 
 impl Store {
     /// Replaces a damaged index by the same one of another peer. The caller has verified its signature.
-    pub fn repair_index(&self, layer: &Layer, signed: &[u8]) -> Result<(), StoreError> {
-        layer.check_index(signed)?;
-        if layer.is_small() {
+    pub fn repair_index(&self, task: &StoredTask, signed: &[u8]) -> Result<(), StoreError> {
+        task.check_index(signed)?;
+        if task.is_small() {
             return Ok(());
         }
-        let path = layer.file("index");
+        let path = task.file("index");
         replace(&path, signed).map_err(StoreError::io(path))
     }
 
-    pub(crate) fn found_damaged_file(&self, layer: &Layer, name: &str) {
+    pub(crate) fn found_damaged_file(&self, task: &StoredTask, name: &str) {
         self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(layer = %layer.digest(), name, "a layer's file on disk is corrupt");
+        tracing::warn!(layer = %task.digest(), name, "a layer's file on disk is corrupt");
     }
 }
 

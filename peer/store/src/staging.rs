@@ -171,7 +171,7 @@ impl Staging {
         self.directory.join(DEVICE)
     }
 
-    /// See [`crate::Layer::device_version`], which continues this one after a commit.
+    /// See [`crate::StoredTask::device_version`], which continues this one after a commit.
     pub fn device_version(&self) -> u64 {
         self.version.get()
     }

@@ -16,7 +16,7 @@ use crate::error::StoreError;
 use crate::form::Forms;
 use crate::format;
 use crate::holds::Owner;
-use crate::layer::Layer;
+use crate::task::StoredTask;
 
 /// The result of looking for a chunk on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Store {
         let (budget, clones) =
             (Budget::new(&contents), disk::can_clone(&contents.options.directory.join("staging")));
         let store = Self { contents, budget, clones, reused_bytes, damaged_chunks };
-        store.open_layers()?;
+        store.open_tasks()?;
         Ok(store)
     }
 
@@ -61,10 +61,10 @@ impl Store {
     }
 
     /// Waits for no disk, and so finds no small file that is at rest: [`Self::load`] does.
-    pub fn layer(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
-        let layer = self.peek(digest)?;
-        layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
-        Some(layer)
+    pub fn task(&self, digest: Sha256Digest) -> Option<Arc<StoredTask>> {
+        let task = self.peek(digest)?;
+        task.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
+        Some(task)
     }
 
     /// The directory in which others may keep what [`Budget::count_beside`] is told of.
@@ -73,54 +73,54 @@ impl Store {
     }
 
     /// All but the small files that are at rest.
-    pub fn layers(&self) -> Vec<Arc<Layer>> {
+    pub fn tasks(&self) -> Vec<Arc<StoredTask>> {
         self.contents.all()
     }
 
     /// True when this is still the store's own; false after an eviction.
-    pub fn holds(&self, layer: &Arc<Layer>) -> bool {
-        let all = if layer.is_small() { &self.contents.loaded } else { &self.contents.layers };
-        all.lock().get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer))
+    pub fn holds(&self, task: &Arc<StoredTask>) -> bool {
+        let all = if task.is_small() { &self.contents.loaded } else { &self.contents.tasks };
+        all.lock().get(&task.digest()).is_some_and(|held| Arc::ptr_eq(held, task))
     }
 
     /// Forgets a layer of which somebody has deleted files under this process, so that it can be opened anew. A pinned one
     /// stays: whoever has it mounted reads on through the files that are open.
-    pub fn forget_if_deleted(&self, layer: &Arc<Layer>) -> bool {
-        let paths = layer.paths();
-        let whole = layer.is_small()
+    pub fn forget_if_deleted(&self, task: &Arc<StoredTask>) -> bool {
+        let paths = task.paths();
+        let whole = task.is_small()
             || [paths.index, paths.device, paths.device_bits].iter().all(|path| path.exists());
-        if whole || self.contents.is_mounted(layer.digest()) || !self.holds(layer) {
+        if whole || self.contents.is_mounted(task.digest()) || !self.holds(task) {
             return false;
         }
-        tracing::warn!(layer = %layer.digest(), "a layer was deleted from the store by another process; it will be downloaded again");
-        self.contents.layers.lock().remove(&layer.digest());
-        layer.kept.leave();
+        tracing::warn!(layer = %task.digest(), "a layer was deleted from the store by another process; it will be downloaded again");
+        self.contents.tasks.lock().remove(&task.digest());
+        task.kept.leave();
         true
     }
 
     /// Forgets a layer whose index cannot be read any more, so that it can be opened anew; a pinned one stays.
-    pub fn forget_if_damaged(&self, layer: &Arc<Layer>) -> bool {
+    pub fn forget_if_damaged(&self, task: &Arc<StoredTask>) -> bool {
         // The snapshotter reads the file, whatever is known of it here.
-        let read = layer.chunks().and_then(|_| layer.shared_index());
+        let read = task.chunks().and_then(|_| task.shared_index());
         let is_lost = read.is_err_and(|error| error.is_damage() || error.is_unreadable());
-        is_lost && self.drop_damaged(layer).unwrap_or(false)
+        is_lost && self.drop_damaged(task).unwrap_or(false)
     }
 
     /// Keeps a verified chunk, evicting layers that nobody uses when the limit is near.
-    pub fn keep(&self, layer: &Layer, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
-        self.keep_forms(layer, number, Forms::both(frame, data))
+    pub fn keep(&self, task: &StoredTask, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
+        self.keep_forms(task, number, Forms::both(frame, data))
     }
 
     /// As [`Self::keep`], for a chunk that another peer has. A node whose disk is behind may discard it once it was read.
     pub fn keep_from_peer(
         &self,
-        layer: &Layer,
+        task: &StoredTask,
         number: u32,
         frame: &[u8],
         data: &[u8],
     ) -> Result<(), StoreError> {
-        let may_discard = self.keeps_devices() && layer.reference().has_origin();
-        self.keep_forms(layer, number, Forms { may_discard, ..Forms::both(frame, data) })
+        let may_discard = self.keeps_devices() && task.reference().has_origin();
+        self.keep_forms(task, number, Forms { may_discard, ..Forms::both(frame, data) })
     }
 
     /// As [`Self::keep`], for a chunk that was read from the origin again. Its `frame` is missing if that is not the one in the index.
@@ -128,7 +128,7 @@ impl Store {
     /// A mounted layer may exceed the limit, because each read of an uncached chunk would download the layer again.
     pub fn keep_from_origin(
         &self,
-        layer: &Layer,
+        layer: &StoredTask,
         number: u32,
         frame: Option<&[u8]>,
         data: &[u8],
@@ -141,69 +141,69 @@ impl Store {
         self.contents.noted(layer.writer().keep(number, forms))
     }
 
-    fn keep_forms(&self, layer: &Layer, number: u32, forms: Forms<'_>) -> Result<(), StoreError> {
+    fn keep_forms(&self, task: &StoredTask, number: u32, forms: Forms<'_>) -> Result<(), StoreError> {
         let (frame, data) = (forms.frame.unwrap_or_default(), forms.data.unwrap_or_default());
-        if layer.is_small() {
-            return self.keep_small(layer, data);
+        if task.is_small() {
+            return self.keep_small(task, data);
         }
         // All of such a layer comes this way, and a seed unpacks only what is mounted there.
-        if layer.has_spans()
-            && layer.has_pack()
+        if task.has_spans()
+            && task.has_pack()
             && forms.frame.is_some()
             && !self.contents.options.devices
-            && !self.contents.is_mounted(layer.digest())
+            && !self.contents.is_mounted(task.digest())
         {
-            self.budget.make_room(frame.len() as u64, layer.digest())?;
-            return self.contents.noted(layer.writer().keep(number, Forms { data: None, ..forms }));
+            self.budget.make_room(frame.len() as u64, task.digest())?;
+            return self.contents.noted(task.writer().keep(number, Forms { data: None, ..forms }));
         }
-        self.budget.make_room_for(layer.writer().cost(frame, data), layer.reference(), layer.digest())?;
-        self.contents.noted(layer.writer().keep(number, forms))
+        self.budget.make_room_for(task.writer().cost(frame, data), task.reference(), task.digest())?;
+        self.contents.noted(task.writer().keep(number, forms))
     }
 
     /// Makes a chunk readable from what is here of it: what an earlier boot wrote, a frame, or another layer.
-    pub fn recover(&self, layer: &Layer, number: u32) -> Result<Recovered, StoreError> {
-        layer.recheck().data(number)?;
-        if layer.has_data(number) || self.recover_frame(layer, number)? {
+    pub fn recover(&self, task: &StoredTask, number: u32) -> Result<Recovered, StoreError> {
+        task.recheck().data(number)?;
+        if task.has_data(number) || self.recover_frame(task, number)? {
             return Ok(Recovered::Here);
         }
-        if self.take_duplicate(layer, number)? {
+        if self.take_duplicate(task, number)? {
             return Ok(Recovered::OtherLayer);
         }
         // Somebody else may have brought it meanwhile.
-        Ok(if layer.has_data(number) { Recovered::Here } else { Recovered::No })
+        Ok(if task.has_data(number) { Recovered::Here } else { Recovered::No })
     }
 
     /// Hashes a chunk that an earlier boot wrote. A node restores lost data from the chunk's frame, if that has survived.
-    pub fn recheck_unverified(&self, layer: &Layer, number: u32) -> Result<(), StoreError> {
-        layer.recheck().chunk(number)?;
-        if !self.keeps_devices() || layer.readable().get(number) {
+    pub fn recheck_unverified(&self, task: &StoredTask, number: u32) -> Result<(), StoreError> {
+        task.recheck().chunk(number)?;
+        if !self.keeps_devices() || task.readable().get(number) {
             return Ok(());
         }
-        match self.recover_frame(layer, number) {
+        match self.recover_frame(task, number) {
             Ok(_) | Err(StoreError::Full(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn recover_frame(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        layer.recheck().frame(number)?;
-        if !layer.shareable().get(number) {
+    fn recover_frame(&self, task: &StoredTask, number: u32) -> Result<bool, StoreError> {
+        task.recheck().frame(number)?;
+        if !task.shareable().get(number) {
             return Ok(false);
         }
-        let frame = layer.read_frame(number)?;
-        let Ok(data) = crate::decode_chunk(&layer.chunk(number)?, &frame) else {
-            layer.writer().withdraw_frame(number)?;
-            self.found_damage(layer, number);
+        let frame = task.read_frame(number)?;
+        let Ok(data) = crate::decode_chunk(&task.chunk(number)?, &frame) else {
+            task.writer().withdraw_frame(number)?;
+            self.found_damage(task, number);
             return Ok(false);
         };
-        self.budget.make_room(data.len() as u64, layer.digest())?;
-        self.contents.noted(layer.writer().keep_data(number, &data))?;
+        self.budget.make_room(data.len() as u64, task.digest())?;
+        self.contents.noted(task.writer().keep_data(number, &data))?;
         Ok(true)
     }
 
-    pub(crate) fn found_damage(&self, layer: &Layer, number: u32) {
+    pub(crate) fn found_damage(&self, task: &StoredTask, number: u32) {
         self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(layer = %layer.digest(), chunk = number, "a chunk of a cached layer or file is corrupt on disk");
+        tracing::warn!(layer = %task.digest(), chunk = number, "a chunk of a cached layer or file is corrupt on disk");
     }
 
     /// True when layers are kept to be mounted, rather than only to be passed on.
@@ -212,13 +212,13 @@ impl Store {
     }
 
     /// The chunks that a task has in the form that this store is for: nodes mount the unpacked data, and seeds pass frames on.
-    pub fn present<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
-        if self.keeps_devices() { layer.readable() } else { layer.shareable() }
+    pub fn present<'a>(&self, task: &'a StoredTask) -> &'a Bitmap {
+        if self.keeps_devices() { task.readable() } else { task.shareable() }
     }
 
     /// The same for one piece, which may also wait for the disk.
-    pub fn has_piece(&self, layer: &Layer, number: u32) -> bool {
-        if self.keeps_devices() { layer.has_data(number) } else { layer.has_frame(number) }
+    pub fn has_piece(&self, task: &StoredTask, number: u32) -> bool {
+        if self.keeps_devices() { task.has_data(number) } else { task.has_frame(number) }
     }
 
     /// True when the store's file system shares blocks between files.
@@ -236,26 +236,26 @@ impl Store {
     }
 
     /// Finds a layer without counting that as a use.
-    pub fn peek(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
+    pub fn peek(&self, digest: Sha256Digest) -> Option<Arc<StoredTask>> {
         self.contents.peek(digest)
     }
 
-    pub fn pinned(&self) -> Vec<Arc<Layer>> {
-        self.layers().into_iter().filter(|layer| self.contents.is_mounted(layer.digest())).collect()
+    pub fn pinned(&self) -> Vec<Arc<StoredTask>> {
+        self.tasks().into_iter().filter(|task| self.contents.is_mounted(task.digest())).collect()
     }
 
     /// Lets go of what is held in memory of layers that are not mounted and that nobody has used for a while.
     pub fn rest(&self, unused_for: Duration) {
         self.rest_small(unused_for);
-        let idle = |layer: &Arc<Layer>| {
-            !self.contents.is_mounted(layer.digest()) && !layer.last_use.is_within(unused_for)
+        let idle = |task: &Arc<StoredTask>| {
+            !self.contents.is_mounted(task.digest()) && !task.last_use.is_within(unused_for)
         };
-        self.layers().iter().filter(|layer| idle(layer)).for_each(|layer| layer.table.rest());
+        self.tasks().iter().filter(|task| idle(task)).for_each(|task| task.table.rest());
     }
 
     /// A task that was needed once: it is the first one to go when room is wanted.
     pub fn is_done_with(&self, task: Sha256Digest) {
-        if let Some(task) = self.contents.layers.lock().get(&task) {
+        if let Some(task) = self.contents.tasks.lock().get(&task) {
             task.last_use.is_over();
         }
     }
@@ -273,29 +273,29 @@ impl Store {
     }
 
     /// Drops a layer that cannot be opened again, or that no image has. False when it is mounted: it stays.
-    pub fn drop_damaged(&self, layer: &Arc<Layer>) -> Result<bool, StoreError> {
-        if layer.is_small() {
-            return self.drop_small(layer).map(|()| true);
+    pub fn drop_damaged(&self, task: &Arc<StoredTask>) -> Result<bool, StoreError> {
+        if task.is_small() {
+            return self.drop_small(task).map(|()| true);
         }
         let mut is_mounted = false;
         self.budget.delete(|layers| {
-            is_mounted = self.contents.is_mounted(layer.digest());
-            layers.get(&layer.digest()).filter(|held| !is_mounted && Arc::ptr_eq(held, layer)).cloned()
+            is_mounted = self.contents.is_mounted(task.digest());
+            layers.get(&task.digest()).filter(|held| !is_mounted && Arc::ptr_eq(held, task)).cloned()
         })?;
         Ok(!is_mounted)
     }
 
-    fn open_layers(&self) -> Result<(), StoreError> {
+    fn open_tasks(&self) -> Result<(), StoreError> {
         let directory = self.contents.options.directory.join("layers");
         for entry in fs::read_dir(&directory).map_err(StoreError::io(&directory))? {
             let path = entry.map_err(StoreError::io(&directory))?.path();
-            match self.open_layer(&path) {
-                Ok(layer) => {
-                    if layer.bits_damaged {
-                        self.found_damaged_file(&layer, "device.bits or pack.bits");
+            match self.open_task(&path) {
+                Ok(task) => {
+                    if task.bits_damaged {
+                        self.found_damaged_file(&task, "device.bits or pack.bits");
                     }
-                    layer.table.rest();
-                    self.contents.take_in(Arc::new(layer));
+                    task.table.rest();
+                    self.contents.take_in(Arc::new(task));
                 }
                 Err(error) if error.is_shortage() => return Err(error),
                 Err(error) if error.is_damage() => {
@@ -313,10 +313,10 @@ impl Store {
         Ok(())
     }
 
-    fn open_layer(&self, path: &Path) -> Result<Layer, StoreError> {
-        let layer = Layer::open(path, Backlog::new(&self.contents.buffer))?;
-        match path == self.contents.layer_path(layer.digest()) {
-            true => Ok(layer),
+    fn open_task(&self, path: &Path) -> Result<StoredTask, StoreError> {
+        let task = StoredTask::open(path, Backlog::new(&self.contents.buffer))?;
+        match path == self.contents.task_path(task.digest()) {
+            true => Ok(task),
             false => Err(StoreError::Damaged { path: path.to_owned(), problem: "it holds another layer" }),
         }
     }

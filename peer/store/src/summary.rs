@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use d7y_types::{Content, Sha256Digest, TaskId};
 
-use crate::layer::Layer;
 use crate::segments::Stored;
+use crate::task::StoredTask;
 
 #[derive(Debug, Clone)]
 pub struct Summary {
@@ -21,7 +21,7 @@ pub struct Summary {
     pub idle: Option<Duration>,
 }
 
-impl Layer {
+impl StoredTask {
     pub fn summary(&self) -> Summary {
         Summary {
             task: self.digest(),

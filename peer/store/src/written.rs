@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io;
 
-use crate::layer::Layer;
+use crate::task::StoredTask;
 
 /// Chunks of which nobody knows whether they are on the disk.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Unwritten {
     pub chunks: Vec<u32>,
 }
 
-impl Layer {
+impl StoredTask {
     pub(crate) fn note_written(&self, numbers: impl IntoIterator<Item = u32>) {
         self.written.lock().extend(numbers);
     }

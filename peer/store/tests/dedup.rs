@@ -6,7 +6,7 @@ mod fixture;
 use std::fs;
 use std::sync::Arc;
 
-use d7y_store::{Layer, Recovered, Store};
+use d7y_store::{Recovered, Store, StoredTask};
 
 use fixture::{CHUNK_BYTES, Fixture, commit, layer_of, open, options, read};
 
@@ -34,52 +34,52 @@ fn versions() -> (Fixture, Fixture) {
 }
 
 /// Both layers of a new store; of the second only the index is here.
-fn overlapping() -> (tempfile::TempDir, Store, Arc<Layer>, Arc<Layer>, Fixture) {
+fn overlapping() -> (tempfile::TempDir, Store, Arc<StoredTask>, Arc<StoredTask>, Fixture) {
     let ((first, second), (directory, store)) = (versions(), fixture::new_store(1 << 30));
     let source = commit(&store, &first, 4);
-    let layer = commit(&store, &second, 0);
-    (directory, store, source, layer, second)
+    let task = commit(&store, &second, 0);
+    (directory, store, source, task, second)
 }
 
-fn flip(layer: &Layer, file: &str, at: u64) {
-    fixture::flip_bits(&layer.paths().device.with_file_name(file), at, 1);
+fn flip(task: &StoredTask, file: &str, at: u64) {
+    fixture::flip_bits(&task.paths().device.with_file_name(file), at, 1);
 }
 
-fn assert_taken(layer: &Layer, fixture: &Fixture, numbers: &[u32]) {
-    for n in 0..layer.chunk_count() {
+fn assert_taken(task: &StoredTask, fixture: &Fixture, numbers: &[u32]) {
+    for n in 0..task.chunk_count() {
         let expected = numbers.contains(&n);
-        assert_eq!((layer.readable().get(n), layer.shareable().get(n)), (expected, expected), "chunk {n}");
+        assert_eq!((task.readable().get(n), task.shareable().get(n)), (expected, expected), "chunk {n}");
         if expected {
-            assert_eq!(read(layer, n), fixture.data[n as usize], "chunk {n}");
-            assert_eq!(layer.read_frame(n).unwrap(), fixture.frames[n as usize], "frame {n}");
+            assert_eq!(read(task, n), fixture.data[n as usize], "chunk {n}");
+            assert_eq!(task.read_frame(n).unwrap(), fixture.frames[n as usize], "frame {n}");
         }
     }
 }
 
 #[test]
 fn chunks_of_another_layer_are_taken_wherever_they_lie_in_it() {
-    let (directory, store, _source, layer, fixture) = overlapping();
-    let before = layer.kept_bytes();
-    assert!(!layer.counts_on(1));
-    assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
-    assert_eq!(layer.with_duplicates(), [1, 2, 4]);
-    let counted: Vec<bool> = (0..5).map(|n| layer.counts_on(n)).collect();
+    let (directory, store, _source, task, fixture) = overlapping();
+    let before = task.kept_bytes();
+    assert!(!task.counts_on(1));
+    assert_eq!(store.find_duplicates(&task).unwrap(), 3);
+    assert_eq!(task.with_duplicates(), [1, 2, 4]);
+    let counted: Vec<bool> = (0..5).map(|n| task.counts_on(n)).collect();
     assert_eq!(counted, [false, true, true, false, true]);
-    assert_taken(&layer, &fixture, &[]);
+    assert_taken(&task, &fixture, &[]);
 
-    assert!(store.take_duplicate(&layer, 1).unwrap() && !store.take_duplicate(&layer, 1).unwrap());
-    assert_eq!(store.recover(&layer, 2).unwrap(), Recovered::OtherLayer);
-    assert_eq!(store.recover(&layer, 2).unwrap(), Recovered::Here);
-    assert_eq!(store.recover(&layer, 3).unwrap(), Recovered::No);
-    assert!(store.take_duplicate(&layer, 4).unwrap());
-    assert_taken(&layer, &fixture, &[1, 2, 4]);
-    assert!(layer.with_duplicates().is_empty());
+    assert!(store.take_duplicate(&task, 1).unwrap() && !store.take_duplicate(&task, 1).unwrap());
+    assert_eq!(store.recover(&task, 2).unwrap(), Recovered::OtherLayer);
+    assert_eq!(store.recover(&task, 2).unwrap(), Recovered::Here);
+    assert_eq!(store.recover(&task, 3).unwrap(), Recovered::No);
+    assert!(store.take_duplicate(&task, 4).unwrap());
+    assert_taken(&task, &fixture, &[1, 2, 4]);
+    assert!(task.with_duplicates().is_empty());
     let frames: usize = [1, 2, 4].iter().map(|n| fixture.frames[*n as usize].len()).sum();
-    assert_eq!(layer.kept_bytes(), before + (3 * CHUNK_BYTES + frames) as u64, "the limit counts it in full");
+    assert_eq!(task.kept_bytes(), before + (3 * CHUNK_BYTES + frames) as u64, "the limit counts it in full");
     assert_eq!((store.usage().reused_bytes, store.usage().damaged_chunks), (frames as u64, 0));
-    drop((layer, _source, store));
+    drop((task, _source, store));
     let store = open(directory.path(), 1 << 30);
-    assert_taken(&store.layer(fixture.reference.digest).unwrap(), &fixture, &[1, 2, 4]);
+    assert_taken(&store.task(fixture.reference.digest).unwrap(), &fixture, &[1, 2, 4]);
 }
 
 /// The other layer's bits say that it is valid; its bytes are not.

@@ -24,7 +24,7 @@ fn a_lack_of_descriptors_costs_no_layer() {
 
     let store = open(directory.path(), 1 << 30);
     for fixture in &fixtures {
-        let layer = store.layer(fixture.reference.digest).expect("the layer is still there");
-        assert!(layer.readable().is_full());
+        let task = store.task(fixture.reference.digest).expect("the layer is still there");
+        assert!(task.readable().is_full());
     }
 }

@@ -174,11 +174,11 @@ fn a_timed_pin_survives_a_restart_is_evicted_last_and_yields_to_the_limit() {
     store.budget().pin_until(&PreheatContent::new([pinned, expired]), 1).unwrap();
     drop(store);
     let store = open(directory.path(), 1 << 30);
-    tasks.iter().for_each(|task| drop(store.layer(*task)));
+    tasks.iter().for_each(|task| drop(store.task(*task)));
     for held in [[true, false, true], [true, false, false], [false; 3]] {
         store.budget().set_limit(store.usage().kept_bytes - 1);
         store.budget().count_beside(0).unwrap();
-        let kept: Vec<_> = store.layers().iter().map(|layer| layer.digest()).collect();
+        let kept: Vec<_> = store.tasks().iter().map(|layer| layer.digest()).collect();
         assert_eq!(tasks.map(|task| kept.contains(&task)), held);
     }
 }
@@ -198,15 +198,15 @@ fn timed_pins_leave_a_fifth_of_the_limit_and_can_be_ended() {
 #[test]
 fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
     let ((_directory, store), image) = (new_store(1 << 30), fixture(1));
-    let layer = commit(&store, &image, 0);
+    let task = commit(&store, &image, 0);
     commit(&store, &fixture(2), 4).retain().unwrap();
-    store.budget().set_images([layer.digest()]);
+    store.budget().set_images([task.digest()]);
     store.budget().set_limit(1);
     assert_eq!(store.budget().room_for_images(), Room { bytes: 0, bound: Shortage::Limit });
     store.budget().spare_images(true);
-    let missing = layer.missing_chunks();
-    store.keep(&layer, 0, &image.frames[0], &image.data[0]).unwrap();
-    assert_eq!(layer.missing_chunks(), missing - 1);
+    let missing = task.missing_chunks();
+    store.keep(&task, 0, &image.frames[0], &image.data[0]).unwrap();
+    assert_eq!(task.missing_chunks(), missing - 1);
 }
 
 /// The floor is above the free space of any disk here.
@@ -278,10 +278,10 @@ fn a_frozen_disk_holds_up_nobody_who_only_looks() {
         store.budget().set_limit(store.usage().kept_bytes - 1);
         scope.spawn(|| store.budget().count_beside(0).unwrap());
         scope.spawn(|| {
-            while store.layers().iter().any(|layer| layer.digest() == oldest) {
+            while store.tasks().iter().any(|task| task.digest() == oldest) {
                 std::thread::yield_now();
             }
-            say.send(store.layer(other).is_some()).unwrap();
+            say.send(store.task(other).is_some()).unwrap();
         });
         let heard = said.recv_timeout(std::time::Duration::from_secs(20));
         // Before anything is asserted: the others wait for it.
@@ -327,12 +327,12 @@ mod privileged {
 #[test]
 fn a_start_counts_and_evicts_nothing() {
     let (directory, first) = new_store(1 << 30);
-    let layer = commit(&first, &fixture(1), 4);
-    let digest = layer.digest();
-    drop((layer, first));
+    let task = commit(&first, &fixture(1), 4);
+    let digest = task.digest();
+    drop((task, first));
     let store = open(directory.path(), 1);
     store.budget().begin_beside(1000);
-    assert!(store.layer(digest).is_some());
+    assert!(store.task(digest).is_some());
     assert!(store.usage().kept_bytes > 1000);
 }
 
@@ -366,7 +366,7 @@ fn a_flood_of_small_tasks_leaves_large_and_retained_ones_also_after_a_restart() 
     store.budget().set_most_tasks(3);
     store.budget().spare_for(std::time::Duration::ZERO);
     (3..9).for_each(|name| drop(commit(&store, &fixture(name), 0)));
-    let mut left: Vec<_> = store.layers().iter().map(|task| task.digest().0[0]).collect();
+    let mut left: Vec<_> = store.tasks().iter().map(|task| task.digest().0[0]).collect();
     left.sort_unstable();
     assert_eq!(left, [1, 2, 8]);
 }

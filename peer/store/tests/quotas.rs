@@ -31,7 +31,7 @@ fn keep(store: &Store, task: &Task, pieces: usize) {
 }
 
 fn held<const N: usize>(store: &Store, tasks: &[Task; N]) -> [bool; N] {
-    let here: Vec<_> = store.layers().iter().map(|layer| layer.digest()).collect();
+    let here: Vec<_> = store.tasks().iter().map(|layer| layer.digest()).collect();
     tasks.each_ref().map(|task| here.contains(&task.id()))
 }
 

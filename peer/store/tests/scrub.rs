@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d7y_store::{Layer, Scrub, Scrubbed, Store};
+use d7y_store::{Scrub, Scrubbed, Store, StoredTask};
 use d7y_types::{ChunkHash, Content};
 
 use fixture::{CHUNK_BYTES, Fixture, commit, fixture, layer_of, new_store, open, options, read, sign_index};
@@ -70,8 +70,8 @@ impl Rig {
         Self { directory, fixture, staged, store }
     }
 
-    fn layer(&self) -> Option<Arc<Layer>> {
-        self.store.layer(self.fixture.reference.digest)
+    fn layer(&self) -> Option<Arc<StoredTask>> {
+        self.store.task(self.fixture.reference.digest)
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -105,9 +105,9 @@ impl Rig {
         n < self.staged || self.fixture.data[n].is_empty()
     }
 
-    fn fetch(&self, layer: &Layer, n: u32) {
+    fn fetch(&self, task: &StoredTask, n: u32) {
         let (frame, data) = (&self.fixture.frames[n as usize], &self.fixture.data[n as usize]);
-        self.store.keep(layer, n, frame, data).unwrap();
+        self.store.keep(task, n, frame, data).unwrap();
     }
 
     /// Nothing wrong is said to be here, neither in memory nor in the files that others read.
@@ -124,17 +124,17 @@ impl Rig {
 
     /// All that is here is as it was made.
     fn assert_whole(&self, case: &str) {
-        let layer = self.layer().unwrap();
+        let task = self.layer().unwrap();
         self.assert_believes_no_lie(case);
         for n in (0..4).filter(|n| self.is_here(*n)) {
             let (frame, data) = (&self.fixture.frames[n], &self.fixture.data[n]);
-            assert!(layer.readable().get(n as u32) && layer.frame(n as u32).is_some(), "{case}: chunk {n}");
-            assert_eq!(&layer.read_frame(n as u32).unwrap(), frame, "{case}: frame {n}");
-            let (read, zeros) = (read(&layer, n as u32), vec![0; CHUNK_BYTES]);
+            assert!(task.readable().get(n as u32) && task.frame(n as u32).is_some(), "{case}: chunk {n}");
+            assert_eq!(&task.read_frame(n as u32).unwrap(), frame, "{case}: frame {n}");
+            let (read, zeros) = (read(&task, n as u32), vec![0; CHUNK_BYTES]);
             assert!(&read == if data.is_empty() { &zeros } else { data }, "{case}: chunk {n}");
         }
-        assert_eq!(layer.signed_index().unwrap(), self.fixture.signed, "{case}");
-        assert_eq!(layer.reference(), &Content::from(&self.fixture.reference), "{case}");
+        assert_eq!(task.signed_index().unwrap(), self.fixture.signed, "{case}");
+        assert_eq!(task.reference(), &Content::from(&self.fixture.reference), "{case}");
         let before = self.damaged();
         assert!(self.scrub().iter().all(|look| !look.data_lost && !look.frame_lost), "{case}");
         assert_eq!(self.damaged(), before, "{case}: found again");
@@ -171,8 +171,8 @@ fn a_flip_in_any_file_is_found_after_a_restart() {
         let mut rig = Rig::new(noise(), staged_for(name));
         for at in places(fs::metadata(rig.file(name)).unwrap().len()) {
             let case = format!("{name}, byte {at}");
-            rig = rig.restart(|layer| flip(&layer.join(name), at));
-            let Some(layer) = rig.layer() else {
+            rig = rig.restart(|task| flip(&task.join(name), at));
+            let Some(task) = rig.layer() else {
                 assert!(matches!(name, "index" | "reference.json"), "{case}");
                 assert_eq!(rig.damaged(), 1, "{case}");
                 commit(&rig.store, &rig.fixture, rig.staged);
@@ -182,8 +182,8 @@ fn a_flip_in_any_file_is_found_after_a_restart() {
                 rig.assert_believes_no_lie(&case);
             }
             // At the first use: what is true is kept, the rest withdrawn.
-            layer.recheck().unverified().into_iter().for_each(|n| layer.recheck().chunk(n).unwrap());
-            layer.recheck().end().unwrap();
+            task.recheck().unverified().into_iter().for_each(|n| task.recheck().chunk(n).unwrap());
+            task.recheck().end().unwrap();
             rig.scrub();
             // A lost copy of a bit looks as a kill in the middle of setting it; of the boot's name nothing is known.
             assert!(rig.damaged() == 1 || matches!(name, "device.bits" | "pack.bits" | "boot"), "{case}");
@@ -210,18 +210,14 @@ fn what_only_one_copy_has_is_hashed_and_no_damage() {
         |bits| OpenOptions::new().write(true).open(bits).unwrap().set_len(1).unwrap(),
     ];
     for change in changes {
-        let rig = Rig::new(noise(), 4).restart(|layer| {
-            change(&layer.join("device.bits"));
-            change(&layer.join("pack.bits"));
+        let rig = Rig::new(noise(), 4).restart(|task| {
+            change(&task.join("device.bits"));
+            change(&task.join("pack.bits"));
         });
         let rig = rig.restart(|_| {});
-        let layer = rig.layer().unwrap();
-        assert_eq!(
-            (layer.recheck().unverified(), rig.damaged()),
-            (vec![0, 1, 3], 0),
-            "claims survive a kill"
-        );
-        layer.recheck().unverified().into_iter().for_each(|n| layer.recheck().chunk(n).unwrap());
+        let task = rig.layer().unwrap();
+        assert_eq!((task.recheck().unverified(), rig.damaged()), (vec![0, 1, 3], 0), "claims survive a kill");
+        task.recheck().unverified().into_iter().for_each(|n| task.recheck().chunk(n).unwrap());
         rig.assert_whole("confirmed");
     }
 }
@@ -283,18 +279,18 @@ fn a_corrupt_raw_frame_is_fetched_again() {
 #[test]
 fn a_mounted_layer_keeps_its_place_and_takes_its_index_from_a_peer() {
     let rig = Rig::new(fixture(1), 4);
-    let layer = rig.layer().unwrap();
-    rig.store.pin([layer.digest()]);
+    let task = rig.layer().unwrap();
+    rig.store.pin([task.digest()]);
     flip(&rig.file("index"), 150);
-    assert!(layer.signed_index().is_err(), "no peer is given it");
-    assert!(!Scrub::begin(&rig.store, &layer).unwrap().check_files().unwrap());
-    assert!(!rig.store.drop_damaged(&layer).unwrap() && rig.store.holds(&layer));
+    assert!(task.signed_index().is_err(), "no peer is given it");
+    assert!(!Scrub::begin(&rig.store, &task).unwrap().check_files().unwrap());
+    assert!(!rig.store.drop_damaged(&task).unwrap() && rig.store.holds(&task));
 
     let mut other = fixture(1);
     other.index.chunks[1].hash = ChunkHash([9; 32]);
     let other = sign_index(&other.index);
-    rig.store.repair_index(&layer, &other).unwrap_err();
-    rig.store.repair_index(&layer, &rig.fixture.signed).unwrap();
+    rig.store.repair_index(&task, &other).unwrap_err();
+    rig.store.repair_index(&task, &rig.fixture.signed).unwrap();
     rig.assert_whole("mended");
 }
 

@@ -20,11 +20,11 @@ const TABLE_BYTES: usize = 64 << 10;
 
 /// True when the store has the file; fails where it has other bytes.
 fn gives(store: &Store, file: &Small) -> bool {
-    let Some(layer) = store.load(file.content.task()).unwrap() else { return false };
+    let Some(task) = store.load(file.content.task()).unwrap() else { return false };
     let mut bytes = Vec::new();
-    layer.open_device().unwrap().read_to_end(&mut bytes).unwrap();
-    assert!(layer.readable().is_full() && bytes == file.data);
-    assert!(layer.signed_index().unwrap() == file.signed && *layer.reference() == file.content);
+    task.open_device().unwrap().read_to_end(&mut bytes).unwrap();
+    assert!(task.readable().is_full() && bytes == file.data);
+    assert!(task.signed_index().unwrap() == file.signed && *task.reference() == file.content);
     true
 }
 
@@ -50,7 +50,7 @@ fn small_files_share_a_segment_also_after_a_restart() {
     let counts = ["segments", "layers", "staging"].map(|name| entries(directory.path(), name).len());
     assert_eq!(counts, [1, 0, 0]);
     store.rest(Duration::ZERO);
-    assert!(store.layers().is_empty() && store.has_whole(files[1].content.task()));
+    assert!(store.tasks().is_empty() && store.has_whole(files[1].content.task()));
     assert_eq!(given(&store, &files), [true; 5]);
     let kept_bytes = store.usage().kept_bytes;
     drop(store);
@@ -64,18 +64,18 @@ fn small_files_share_a_segment_also_after_a_restart() {
 fn a_piece_that_comes_after_its_index_is_kept_and_cannot_be_changed() {
     let directory = tempfile::tempdir().unwrap();
     let (store, file) = (Arc::new(open(directory.path(), ROOMY)), small(1, 100));
-    let layer = store.commit(&store.stage(&file.content).unwrap(), &file.index, &file.signed).unwrap();
-    assert!(layer.frame(0).is_none() && !store.has_whole(layer.digest()));
-    layer.retain().unwrap();
-    store.keep(&layer, 0, &file.data, &file.data).unwrap();
-    assert_eq!(layer.read_frame(0).unwrap(), file.data);
-    layer.device_file().write_all_at(b"other", 0).unwrap_err();
-    let mut scrub = Scrub::begin(&store, &layer).unwrap();
+    let task = store.commit(&store.stage(&file.content).unwrap(), &file.index, &file.signed).unwrap();
+    assert!(task.frame(0).is_none() && !store.has_whole(task.digest()));
+    task.retain().unwrap();
+    store.keep(&task, 0, &file.data, &file.data).unwrap();
+    assert_eq!(task.read_frame(0).unwrap(), file.data);
+    task.device_file().write_all_at(b"other", 0).unwrap_err();
+    let mut scrub = Scrub::begin(&store, &task).unwrap();
     assert!(scrub.check_files().unwrap());
     assert_eq!(scrub.check(0).unwrap(), Scrubbed { read_bytes: 4096, ..Scrubbed::default() });
     drop((scrub, store));
     let store = open(directory.path(), ROOMY);
-    assert!(gives(&store, &file) && store.layer(layer.digest()).unwrap().is_retained());
+    assert!(gives(&store, &file) && store.task(task.digest()).unwrap().is_retained());
 }
 
 #[test]
@@ -84,9 +84,9 @@ fn a_file_that_is_larger_than_was_said_gets_a_directory_and_no_memory() {
     let staging = store.stage(&file.content).unwrap();
     let pushed = store.push(&staging, file.index.chunks[0], &file.data);
     assert!(matches!(pushed, Err(StoreError::Full(_))), "{pushed:?}");
-    let layer = store.commit(&staging, &file.index, &file.signed).unwrap();
-    store.keep(&layer, 0, &file.data, &file.data).unwrap();
-    assert!(layer.paths().index.exists() && gives(&store, &file));
+    let task = store.commit(&staging, &file.index, &file.signed).unwrap();
+    store.keep(&task, 0, &file.data, &file.data).unwrap();
+    assert!(task.paths().index.exists() && gives(&store, &file));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn the_oldest_segment_goes_but_for_what_is_pinned_or_was_used() {
     const LIMIT: u64 = 512 << 10;
     let (directory, store) = new_store(LIMIT);
     let files = put(&store, 0..4);
-    store.layer(files[0].content.task()).unwrap().retain().unwrap();
+    store.task(files[0].content.task()).unwrap().retain().unwrap();
     drop(store);
     let store = open(directory.path(), LIMIT);
     assert!(gives(&store, &files[1]));
@@ -175,7 +175,7 @@ fn the_oldest_segment_goes_but_for_what_is_pinned_or_was_used() {
     drop(store);
     let store = open(directory.path(), 0);
     assert!(gives(&store, &files[0]));
-    store.layer(files[0].content.task()).unwrap().release().unwrap();
+    store.task(files[0].content.task()).unwrap().release().unwrap();
     store.budget().count_beside(0).unwrap();
     assert!(!gives(&store, &files[0]));
 }
@@ -197,7 +197,7 @@ fn segments_and_layers_go_in_the_order_of_their_use() {
 fn many_files_are_few_in_memory_listed_page_by_page_and_bounded() {
     let (_directory, store) = new_store(8 << 20);
     let files = put(&store, 0..300);
-    assert_eq!(store.layers().len(), 256);
+    assert_eq!(store.tasks().len(), 256);
     let (mut listed, mut next, mut pages) = (Vec::new(), Some(u64::MAX), 0);
     while let Some(from) = next {
         let page = store.page(from, 1);

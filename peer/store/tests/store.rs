@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_image::{Chunk, Codec};
-use d7y_store::{Layer, Recovered, Store, StoreError, StoreOptions, decode_chunk};
+use d7y_store::{Recovered, Store, StoreError, StoreOptions, StoredTask, decode_chunk};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content};
 
 use fixture::{CHUNK_BYTES, commit, fixture, new_store, open, options, read, reopen};
@@ -31,46 +31,46 @@ fn only_the_owner_enters_the_store() {
 fn chunks_survive_a_restart_and_missing_ones_stay_missing() {
     let fixture = fixture(1);
     let (directory, store) = new_store(1 << 30);
-    let layer = commit(&store, &fixture, 1);
-    store.keep(&layer, 3, &fixture.frames[3], &fixture.data[3]).unwrap();
-    drop((layer, store));
+    let task = commit(&store, &fixture, 1);
+    store.keep(&task, 3, &fixture.frames[3], &fixture.data[3]).unwrap();
+    drop((task, store));
 
-    let (_store, layer) = reopen(&directory, &fixture);
-    assert_eq!(bits(&layer)[0], [true, false, true, true], "chunk 2 is a hole and always readable");
-    assert!(layer.frame(1).is_none());
-    assert_eq!(layer.read_frame(3).unwrap(), fixture.frames[3]);
-    assert_eq!(read(&layer, 3), fixture.data[3]);
-    assert_eq!(layer.chunks_in(ByteRange::new(CHUNK_BYTES as u64 - 1, 2)).unwrap(), 0..2);
-    assert_eq!(layer.reference(), &Content::from(&fixture.reference));
+    let (_store, task) = reopen(&directory, &fixture);
+    assert_eq!(bits(&task)[0], [true, false, true, true], "chunk 2 is a hole and always readable");
+    assert!(task.frame(1).is_none());
+    assert_eq!(task.read_frame(3).unwrap(), fixture.frames[3]);
+    assert_eq!(read(&task, 3), fixture.data[3]);
+    assert_eq!(task.chunks_in(ByteRange::new(CHUNK_BYTES as u64 - 1, 2)).unwrap(), 0..2);
+    assert_eq!(task.reference(), &Content::from(&fixture.reference));
 }
 
 #[test]
 fn a_layer_that_rests_is_as_it_was_when_it_is_wanted() {
     let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
-    let layer = commit(&store, &fixture, 1);
-    let held = layer.chunks().unwrap();
+    let task = commit(&store, &fixture, 1);
+    let held = task.chunks().unwrap();
     store.rest(Duration::ZERO);
-    assert!(Arc::ptr_eq(&held, &layer.chunks().unwrap()), "somebody works with it");
+    assert!(Arc::ptr_eq(&held, &task.chunks().unwrap()), "somebody works with it");
     drop(held);
     store.rest(Duration::from_secs(60));
     store.rest(Duration::ZERO);
-    store.keep(&layer, 3, &fixture.frames[3], &fixture.data[3]).unwrap();
-    assert_eq!(*layer.chunks().unwrap(), fixture.index.chunks);
+    store.keep(&task, 3, &fixture.frames[3], &fixture.data[3]).unwrap();
+    assert_eq!(*task.chunks().unwrap(), fixture.index.chunks);
 
     // Of one that rests a damaged index is found when it is wanted, and of a mounted one nobody asks for it.
-    let index = layer.paths().index;
-    store.pin([layer.digest()]);
+    let index = task.paths().index;
+    store.pin([task.digest()]);
     store.rest(Duration::ZERO);
     fs::write(&index, "damaged").unwrap();
-    assert!(layer.chunks().is_ok());
+    assert!(task.chunks().is_ok());
     store.pin([]);
     store.rest(Duration::ZERO);
-    assert!(layer.chunks().is_err() && layer.frame(0).is_some(), "peers still get what is here");
+    assert!(task.chunks().is_err() && task.frame(0).is_some(), "peers still get what is here");
     fs::write(&index, &fixture.signed).unwrap();
-    assert!(!store.forget_if_damaged(&layer));
+    assert!(!store.forget_if_damaged(&task));
     store.rest(Duration::ZERO);
     fs::write(&index, "damaged").unwrap();
-    assert!(store.forget_if_damaged(&layer) && !store.holds(&layer));
+    assert!(store.forget_if_damaged(&task) && !store.holds(&task));
 }
 
 #[test]
@@ -81,9 +81,9 @@ fn a_staged_chunk_that_the_index_does_not_confirm_is_not_readable() {
     let mut forged = fixture.index.chunks[1];
     forged.hash = ChunkHash([9; 32]);
     store.push(&staging, forged, &fixture.data[1]).unwrap();
-    let layer = store.commit(&staging, &fixture.index, &fixture.signed).unwrap();
-    assert!(layer.readable().get(0));
-    assert!(!layer.readable().get(1));
+    let task = store.commit(&staging, &fixture.index, &fixture.signed).unwrap();
+    assert!(task.readable().get(0));
+    assert!(!task.readable().get(1));
 }
 
 #[test]
@@ -122,17 +122,17 @@ fn staged_bytes_do_not_show_where_the_index_says_zeros() {
         store.push(&staging, chunk, &garbage).unwrap();
         previous = chunk;
     }
-    let layer = store.commit(&staging, &fixture.index, &fixture.signed).unwrap();
-    assert_eq!(bits(&layer)[0], [true, false, true, false]);
-    assert!(read(&layer, 2).iter().all(|byte| *byte == 0), "staged bytes lie in the hole");
-    assert_eq!(layer.read_frame(0).unwrap(), fixture.frames[0]);
+    let task = store.commit(&staging, &fixture.index, &fixture.signed).unwrap();
+    assert_eq!(bits(&task)[0], [true, false, true, false]);
+    assert!(read(&task, 2).iter().all(|byte| *byte == 0), "staged bytes lie in the hole");
+    assert_eq!(task.read_frame(0).unwrap(), fixture.frames[0]);
 }
 
 /// As a kill leaves a layer whose files are being unlinked one by one.
 #[test]
 fn bits_do_not_outlive_their_data() {
-    let cut = |name: &'static str| move |layer: &Path| fs::write(layer.join(name), "").unwrap();
-    let unlink = |name: &'static str| move |layer: &Path| fs::remove_file(layer.join(name)).unwrap();
+    let cut = |name: &'static str| move |task: &Path| fs::write(task.join(name), "").unwrap();
+    let unlink = |name: &'static str| move |task: &Path| fs::remove_file(task.join(name)).unwrap();
     let damages: [&dyn Fn(&Path); 6] = [
         &unlink("device"),
         &unlink("pack"),
@@ -147,9 +147,9 @@ fn bits_do_not_outlive_their_data() {
         drop(store);
         damage(paths.device.parent().unwrap());
         let store = open(directory.path(), 1 << 30);
-        assert!(store.layer(fixture.reference.digest).is_none(), "damage {n} went unseen");
-        let layer = commit(&store, &fixture, 4);
-        assert_eq!(read(&layer, 0), fixture.data[0]);
+        assert!(store.task(fixture.reference.digest).is_none(), "damage {n} went unseen");
+        let task = commit(&store, &fixture, 4);
+        assert_eq!(read(&task, 0), fixture.data[0]);
     }
 }
 
@@ -168,8 +168,8 @@ fn crash(layer: &Path, boot: &str) {
     fs::write(layer.join("boot"), boot).unwrap();
 }
 
-fn bits(layer: &Layer) -> [Vec<bool>; 2] {
-    [layer.readable(), layer.shareable()].map(|bits| (0..4).map(|n| bits.get(n)).collect())
+fn bits(task: &StoredTask) -> [Vec<bool>; 2] {
+    [task.readable(), task.shareable()].map(|bits| (0..4).map(|n| bits.get(n)).collect())
 }
 
 /// Opening hashes nothing: a chunk counts again once somebody asked for it to be confirmed.
@@ -177,28 +177,28 @@ fn bits(layer: &Layer) -> [Vec<bool>; 2] {
 fn a_new_boot_withdraws_what_the_disk_lost() {
     let fixture = fixture(1);
     let (directory, store) = new_store(1 << 30);
-    let layer = commit(&store, &fixture, 4);
-    let (paths, kept) = (layer.paths(), layer.kept_bytes());
-    drop((layer, store));
+    let task = commit(&store, &fixture, 4);
+    let (paths, kept) = (task.paths(), task.kept_bytes());
+    drop((task, store));
     let device = fs::OpenOptions::new().write(true).open(&paths.device).unwrap();
     device.write_all_at(&[0xff], CHUNK_BYTES as u64 + 7).unwrap();
     crash(paths.device.parent().unwrap(), "another boot");
 
-    let (store, layer) = reopen(&directory, &fixture);
+    let (store, task) = reopen(&directory, &fixture);
     let zeros = vec![false, false, true, false];
-    assert_eq!(bits(&layer), [zeros.clone(), zeros], "no other process may read what was not confirmed");
-    assert_eq!(layer.kept_bytes(), kept, "it takes its space all the same");
-    assert_eq!(layer.recheck().unverified(), [0, 1, 3]);
+    assert_eq!(bits(&task), [zeros.clone(), zeros], "no other process may read what was not confirmed");
+    assert_eq!(task.kept_bytes(), kept, "it takes its space all the same");
+    assert_eq!(task.recheck().unverified(), [0, 1, 3]);
 
-    layer.recheck().chunk(0).unwrap();
-    assert_eq!(bits(&layer), [vec![true, false, true, false], vec![true, false, true, false]]);
-    layer.recheck().chunk(1).unwrap();
-    assert!(!layer.readable().get(1), "the damaged chunk must be fetched again");
-    assert!(layer.frame(1).is_some(), "its frame is whole");
-    assert_eq!(layer.kept_bytes(), kept - CHUNK_BYTES as u64);
-    assert_eq!(store.recover(&layer, 1).unwrap(), Recovered::Here);
-    assert_eq!(store.recover(&layer, 3).unwrap(), Recovered::Here);
-    assert!(layer.readable().is_full() && layer.kept_bytes() == kept);
+    task.recheck().chunk(0).unwrap();
+    assert_eq!(bits(&task), [vec![true, false, true, false], vec![true, false, true, false]]);
+    task.recheck().chunk(1).unwrap();
+    assert!(!task.readable().get(1), "the damaged chunk must be fetched again");
+    assert!(task.frame(1).is_some(), "its frame is whole");
+    assert_eq!(task.kept_bytes(), kept - CHUNK_BYTES as u64);
+    assert_eq!(store.recover(&task, 1).unwrap(), Recovered::Here);
+    assert_eq!(store.recover(&task, 3).unwrap(), Recovered::Here);
+    assert!(task.readable().is_full() && task.kept_bytes() == kept);
 }
 
 #[test]
@@ -209,9 +209,9 @@ fn unverified_chunks_outlive_kills_and_crashes_until_they_are_settled() {
     drop(store);
     crash(&path, "another boot");
     let again = |settled: &[u32]| {
-        let (_store, layer) = reopen(&directory, &fixture);
-        settled.iter().for_each(|n| layer.recheck().chunk(*n).unwrap());
-        layer
+        let (_store, task) = reopen(&directory, &fixture);
+        settled.iter().for_each(|n| task.recheck().chunk(*n).unwrap());
+        task
     };
     again(&[0]);
     assert_eq!(again(&[]).recheck().unverified(), [1, 3], "after a kill");
@@ -220,10 +220,10 @@ fn unverified_chunks_outlive_kills_and_crashes_until_they_are_settled() {
     // Killed in the middle of setting the bits aside.
     crash(&path, "yet another boot");
     fs::remove_file(path.join("device.bits")).unwrap();
-    let layer = again(&[]);
-    assert!(layer.recheck().begin());
-    assert!(!layer.recheck().begin(), "one is enough");
-    drop(layer);
+    let task = again(&[]);
+    assert!(task.recheck().begin());
+    assert!(!task.recheck().begin(), "one is enough");
+    drop(task);
     again(&[0, 1, 3]).recheck().end().unwrap();
     assert!(again(&[]).readable().is_full() && !path.join("device.claims").exists());
 }
@@ -250,14 +250,14 @@ fn a_damaged_frame_is_given_to_nobody_and_replaced() {
 fn an_unverified_chunk_that_is_fetched_is_counted_once() {
     let fixture = fixture(1);
     let (directory, store) = new_store(1 << 30);
-    let layer = commit(&store, &fixture, 4);
-    let (path, kept) = (layer.paths().device.parent().unwrap().to_owned(), layer.kept_bytes());
-    drop((layer, store));
+    let task = commit(&store, &fixture, 4);
+    let (path, kept) = (task.paths().device.parent().unwrap().to_owned(), task.kept_bytes());
+    drop((task, store));
     crash(&path, "another boot");
-    let (store, layer) = reopen(&directory, &fixture);
-    store.keep(&layer, 0, &fixture.frames[0], &fixture.data[0]).unwrap();
-    assert_eq!((layer.kept_bytes(), layer.recheck().unverified()), (kept, vec![1, 3]));
-    assert!(layer.readable().get(0) && layer.frame(0).is_some());
+    let (store, task) = reopen(&directory, &fixture);
+    store.keep(&task, 0, &fixture.frames[0], &fixture.data[0]).unwrap();
+    assert_eq!((task.kept_bytes(), task.recheck().unverified()), (kept, vec![1, 3]));
+    assert!(task.readable().get(0) && task.frame(0).is_some());
 }
 
 #[test]
@@ -267,18 +267,18 @@ fn the_limit_evicts_idle_layers_and_spares_pinned_ones() {
     drop(commit(&store, &old, 4));
     drop(commit(&store, &pinned, 4));
     store.pin([pinned.reference.digest]);
-    let layer = commit(&store, &new, 0);
-    store.keep(&layer, 0, &new.frames[0], &new.data[0]).unwrap();
-    store.keep(&layer, 1, &new.frames[1], &new.data[1]).unwrap();
-    assert!(store.layer(old.reference.digest).is_none(), "the idle layer is gone");
-    assert!(store.layer(pinned.reference.digest).is_some());
-    store.keep(&layer, 3, &new.frames[3], &new.data[3]).unwrap();
-    drop(layer);
+    let task = commit(&store, &new, 0);
+    store.keep(&task, 0, &new.frames[0], &new.data[0]).unwrap();
+    store.keep(&task, 1, &new.frames[1], &new.data[1]).unwrap();
+    assert!(store.task(old.reference.digest).is_none(), "the idle layer is gone");
+    assert!(store.task(pinned.reference.digest).is_some());
+    store.keep(&task, 3, &new.frames[3], &new.data[3]).unwrap();
+    drop(task);
     store.pin([pinned.reference.digest, new.reference.digest]);
     let more = fixture(60);
-    let layer = commit(&store, &more, 0);
-    store.keep(&layer, 0, &more.frames[0], &more.data[0]).unwrap_err();
-    let full = store.keep(&layer, 0, &more.frames[0], &more.data[0]);
+    let task = commit(&store, &more, 0);
+    store.keep(&task, 0, &more.frames[0], &more.data[0]).unwrap_err();
+    let full = store.keep(&task, 0, &more.frames[0], &more.data[0]);
     assert!(matches!(full, Err(StoreError::Full(_))), "nothing can be evicted: {full:?}");
 }
 
@@ -342,8 +342,8 @@ fn a_layer_with_a_damaged_index_is_dropped_and_the_rest_kept() {
         signed[at] ^= 1;
         fs::write(broken, signed).unwrap();
         let store = open(directory.path(), 1 << 30);
-        assert!(store.layer(good.reference.digest).is_some());
-        assert!(store.layer(bad.reference.digest).is_none(), "a flip at {at} went unseen");
+        assert!(store.task(good.reference.digest).is_some());
+        assert!(store.task(bad.reference.digest).is_none(), "a flip at {at} went unseen");
     }
 }
 
@@ -387,8 +387,8 @@ fn the_index_has_room_before_chunks_and_others_before_nothing() {
     // What the layer's chunks take, and no more.
     let limit_bytes = 3 * CHUNK_BYTES as u64;
     let (_directory, store) = new_store(limit_bytes);
-    let layer = commit(&store, &fixture, 4);
-    assert_eq!(bits(&layer)[0], [true, true, true, false]);
+    let task = commit(&store, &fixture, 4);
+    assert_eq!(bits(&task)[0], [true, true, true, false]);
     let kept = store.usage().kept_bytes;
     assert!(kept <= limit_bytes, "{kept} bytes of {limit_bytes}");
 
@@ -399,7 +399,7 @@ fn the_index_has_room_before_chunks_and_others_before_nothing() {
     assert_eq!(store.usage().kept_bytes, limit_bytes);
     store.pin([]);
     store.budget().count_beside(limit_bytes).unwrap();
-    assert!(store.layer(fixture.reference.digest).is_none(), "layers give way");
+    assert!(store.task(fixture.reference.digest).is_none(), "layers give way");
 }
 
 /// Whoever deletes the cache under a running peer takes its lock along.
@@ -439,7 +439,7 @@ fn a_store_that_was_deleted_evicts_nothing_of_the_peer_that_came_after() {
     let layer = commit(&second, &fixture, 1);
     first.budget().set_limit(0);
     let _ = first.budget().count_beside(0);
-    assert!(first.layers().is_empty(), "its own is forgotten");
+    assert!(first.tasks().is_empty(), "its own is forgotten");
     assert!(layer.paths().index.exists());
 }
 
@@ -447,14 +447,14 @@ fn a_store_that_was_deleted_evicts_nothing_of_the_peer_that_came_after() {
 fn the_running_total_is_the_sum_of_the_layers() {
     let (directory, store) = new_store(1 << 20);
     let check = |store: &Store| {
-        let sum: u64 = store.layers().iter().map(|layer| layer.kept_bytes()).sum();
+        let sum: u64 = store.tasks().iter().map(|task| task.kept_bytes()).sum();
         assert_eq!(store.usage().kept_bytes, sum);
     };
     for name in 1..20 {
-        let layer = fixture(name);
-        let kept = commit(&store, &layer, 1);
+        let task = fixture(name);
+        let kept = commit(&store, &task, 1);
         check(&store);
-        store.keep(&kept, 1, &layer.frames[1], &layer.data[1]).unwrap();
+        store.keep(&kept, 1, &task.frames[1], &task.data[1]).unwrap();
         check(&store);
     }
     assert!(store.usage().evicted_layers > 0);

@@ -65,7 +65,7 @@ async fn a_rebuilt_layer_is_served_before_the_seed_has_written_it_and_is_complet
     let [first, second] = layers.each_ref().map(|layer| layer.push(&registry));
     let seed = start(&cluster, "seed", &[]).await;
     seed.client.open_layer(&first, SOON).await.unwrap();
-    let written = |layer: &LayerRef| seed.running.store.layer(layer.task()).unwrap().shareable().count();
+    let written = |layer: &LayerRef| seed.running.store.task(layer.task()).unwrap().shareable().count();
     until("the first layer is written", async || written(&first) == 100).await;
     // The buffer and the overflow together hold less than the layer.
     seed.running.store.freeze_disk(Some(1 << 20));
@@ -100,7 +100,7 @@ async fn a_seed_serves_a_layer_beyond_its_buffer_before_writing_it() {
         (FakeRegistry::start().await, TestLayer::with_zeros(25, 1 << 20), Cluster::new());
     let reference = layer.push(&registry);
     let seed = read_from_frozen_seed(&cluster, &layer, &reference).await;
-    let stored = seed.running.store.layer(reference.task()).unwrap();
+    let stored = seed.running.store.task(reference.task()).unwrap();
     let is_written =
         |number: &u32| stored.shareable().get(*number) && stored.frame(*number).unwrap().length > 0;
     assert_eq!((0..stored.chunk_count()).filter(is_written).count(), 0);

@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{Content, FailureCode};
 
 use super::user::{self, Requester};
@@ -28,7 +28,7 @@ use crate::stored;
 /// The node's copy of some content.
 #[derive(Clone, Copy)]
 pub enum Cached<'a> {
-    Stored(&'a Arc<Layer>),
+    Stored(&'a Arc<StoredTask>),
     /// The staged pieces of a file, with the name under which they were downloaded.
     Arriving(&'a Content),
 }
@@ -36,7 +36,7 @@ pub enum Cached<'a> {
 impl Cached<'_> {
     fn name(&self) -> &Content {
         match self {
-            Self::Stored(layer) => layer.reference(),
+            Self::Stored(task) => task.reference(),
             Self::Arriving(name) => name,
         }
     }
@@ -105,7 +105,7 @@ impl Access {
     }
 
     /// Ok if a stored file may be given to root by its task's ID, which names no source.
-    pub(crate) async fn admit_export(&self, file: &Arc<Layer>) -> Result<(), OpenFailure> {
+    pub(crate) async fn admit_export(&self, file: &Arc<StoredTask>) -> Result<(), OpenFailure> {
         let needs_login = match plain_file(file.reference()) {
             Some(plain) => plain.is_private,
             None => !self.is_public(file).await,

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
-use d7y_store::{Layer, Store, Visibility};
+use d7y_store::{Store, StoredTask, Visibility};
 use d7y_transfer::AccessKey;
 use d7y_types::{ChunkHash, Content, FailureCode, FileRef, Moment, PackId, TaskId};
 use parking_lot::Mutex;
@@ -194,18 +194,18 @@ impl Access {
     }
 
     /// True when the hub gives a cached file to anybody under the name `asked`. The file is marked as public then.
-    async fn is_public_at_hub(&self, layer: &Arc<Layer>, asked: &Content) -> bool {
+    async fn is_public_at_hub(&self, task: &Arc<StoredTask>, asked: &Content) -> bool {
         let Some(file) = plain_file(asked).filter(|_| asked.is_anonymous_at_hub()) else { return false };
         // The digest in a hub's header proves nothing: a repository can hold a pointer without its file.
         let probe = || async {
             let anonymous = FileAccess::default().restricted();
             let shown = Box::pin(key::at_origin(&self.origin, file, &anonymous));
             let Ok(Ok(shown)) = tokio::time::timeout(ANONYMOUS_TIMEOUT, shown).await else { return false };
-            self.key_of(layer, KeyKind::MiddleAndEnd).await.is_ok_and(|held| held.0 == shown.0)
+            self.key_of(task, KeyKind::MiddleAndEnd).await.is_ok_and(|held| held.0 == shown.0)
         };
         let is_public = self.checking_urls.once_for_all(id_of(asked), probe).await;
         if is_public {
-            self.mark_public(layer).await;
+            self.mark_public(task).await;
         }
         is_public
     }
@@ -258,33 +258,33 @@ impl Access {
     }
 
     /// The key of a task that is here. The index of a seekable layer does not have it.
-    async fn key_of(&self, layer: &Arc<Layer>, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
-        let known = layer.clone();
+    async fn key_of(&self, task: &Arc<StoredTask>, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
+        let known = task.clone();
         let read = || stored::on_disk(move || key::in_index(&known, kind));
-        let id = blake3::keyed_hash(&layer.pack().table.0, &[&layer.digest().0[..], &[kind as u8]].concat());
+        let id = blake3::keyed_hash(&task.pack().table.0, &[&task.digest().0[..], &[kind as u8]].concat());
         match self.indexed.cell(id).get_or_try_init(read).await? {
             Some(key) => Ok(*key),
-            None => self.trusted_key_by(layer.reference(), kind).await,
+            None => self.trusted_key_by(task.reference(), kind).await,
         }
     }
 
     /// True when a task that is here needs no ticket, as far as is known without a request. Files that are neither blobs nor guarded need none.
-    pub(crate) fn is_known_public(&self, layer: &Layer) -> bool {
-        !(layer.reference().is_blob() || is_guarded(layer.reference()))
-            || layer.is_public()
+    pub(crate) fn is_known_public(&self, task: &StoredTask) -> bool {
+        !(task.reference().is_blob() || is_guarded(task.reference()))
+            || task.is_public()
             // A small file has no mark on disk. It is stored under such a name only if the hub has shown its bytes to anybody.
-            || (layer.is_small() && layer.reference().is_anonymous_at_hub())
-            || (layer.is_small() && self.small_public.lock().get(&layer.pack()).is_some())
+            || (task.is_small() && task.reference().is_anonymous_at_hub())
+            || (task.is_small() && self.small_public.lock().get(&task.pack()).is_some())
     }
 
     /// The same; the registry is asked where it is not known.
-    pub async fn is_public(&self, layer: &Arc<Layer>) -> bool {
-        if self.is_known_public(layer) {
+    pub async fn is_public(&self, task: &Arc<StoredTask>) -> bool {
+        if self.is_known_public(task) {
             return true;
         }
-        let is_public = self.is_given_by(&self.origin, layer.reference()).await;
+        let is_public = self.is_given_by(&self.origin, task.reference()).await;
         if is_public {
-            self.mark_public(layer).await;
+            self.mark_public(task).await;
         }
         is_public
     }
@@ -332,14 +332,14 @@ impl Access {
         Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })
     }
 
-    pub(crate) async fn mark_public(&self, layer: &Arc<Layer>) {
-        if self.is_known_public(layer) {
+    pub(crate) async fn mark_public(&self, task: &Arc<StoredTask>) {
+        if self.is_known_public(task) {
             return;
         }
-        if layer.is_small() {
-            self.small_public.lock().put(layer.pack(), ());
+        if task.is_small() {
+            self.small_public.lock().put(task.pack(), ());
             return;
         }
-        stored::mark(&self.store, layer, Store::mark_public).await;
+        stored::mark(&self.store, task, Store::mark_public).await;
     }
 }

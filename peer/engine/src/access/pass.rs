@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::{AccessKey, Channel, Feeder, Open, Opening, Ticket};
 use d7y_types::{Content, FailureCode};
 use tokio::sync::watch;
@@ -54,29 +54,27 @@ impl Pass {
     /// Ok when the asker may have the index and the pieces of a task that is here. Its opening may still be `running`.
     pub async fn check_task(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         running: Option<watch::Receiver<Progress>>,
         send: &Feeder,
     ) -> Result<(), Opening> {
         let Self::Checked(check) = self else { return Ok(()) };
         let access = &check.access;
         // A task is in the store a moment before it is marked.
-        if !access.is_known_public(layer)
+        if !access.is_known_public(task)
             && let Some(progress) = running
         {
             let _ = tokio::time::timeout(WORKING_EVERY, progress::outcome(progress)).await;
         }
-        if access.is_known_public(layer) {
+        if access.is_known_public(task) {
             return Ok(());
         }
         let is_open = async {
-            access.is_public_at_hub(layer, &check.asked).await
-                || access.is_opened_by(layer.reference(), &check.asked).await
-                || access.is_public(layer).await
+            access.is_public_at_hub(task, &check.asked).await
+                || access.is_opened_by(task.reference(), &check.asked).await
+                || access.is_public(task).await
         };
-        check
-            .admit(check.has_ticket(layer.reference(), |kind| access.key_of(layer, kind)), is_open, send)
-            .await
+        check.admit(check.has_ticket(task.reference(), |kind| access.key_of(task, kind)), is_open, send).await
     }
 
     /// True when the asker may have staged pieces and their seals; false while it is not known how they have come.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use d7y_chassis::HumanDuration;
-use d7y_store::{Layer, MarkTime, Store, Visibility};
+use d7y_store::{MarkTime, Store, StoredTask, Visibility};
 use d7y_types::{Content, FailureCode, registry_host};
 use futures_util::future::{join_all, try_join_all};
 
@@ -46,7 +46,7 @@ impl Standing {
 
 /// A private layer that is here, and the names by which it is wanted.
 pub struct Private {
-    layer: Arc<Layer>,
+    task: Arc<StoredTask>,
     /// Not empty; the best first.
     names: Vec<Candidate>,
 }
@@ -62,9 +62,9 @@ struct Candidate {
 
 impl Candidate {
     /// Blocks on the disk. `is_unchecked`: containerd pulled the layer under this name before pulls needed a proof.
-    fn read(layer: &Layer, name: Content, is_unchecked: bool, lifetime: Duration) -> Self {
-        let visibility = layer.visibility(&place(&name));
-        let standing = match Standing::of(proven_at(layer, &name), SystemTime::now(), lifetime) {
+    fn read(task: &StoredTask, name: Content, is_unchecked: bool, lifetime: Duration) -> Self {
+        let visibility = task.visibility(&place(&name));
+        let standing = match Standing::of(proven_at(task, &name), SystemTime::now(), lifetime) {
             // Any registry can answer a request for one byte, so its answer does not replace the first proof.
             Standing::Unproven => Standing::Unproven,
             _ if visibility == Some(Visibility::Public) => Standing::Fresh,
@@ -91,19 +91,19 @@ impl Access {
     /// Those of some layers that are here and private. Each comes with one name or more, the likeliest first. `unchecked` lists
     /// the names under which containerd pulled layers before pulls needed a proof.
     pub async fn private_of(&self, layers: Vec<Vec<Content>>, unchecked: Vec<Content>) -> Vec<Private> {
-        let here = |names: Vec<Content>| Some((self.store.layer(names.first()?.task())?, names));
+        let here = |names: Vec<Content>| Some((self.store.task(names.first()?.task())?, names));
         self.private(layers.into_iter().filter_map(here), unchecked).await
     }
 
     /// Ok when a layer that is here may be given to an image of this name.
     pub(super) async fn admit_layer(
         self: &Arc<Self>,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         name: &Content,
     ) -> Result<(), OpenFailure> {
-        let mut layers = self.private([(layer.clone(), vec![name.clone()])], Vec::new()).await;
+        let mut layers = self.private([(task.clone(), vec![name.clone()])], Vec::new()).await;
         // The exception for an unreachable registry is for images that the node already has, not for new ones.
-        layers.iter_mut().flat_map(|layer| &mut layer.names).for_each(|name| name.may_be_public = false);
+        layers.iter_mut().flat_map(|task| &mut task.names).for_each(|name| name.may_be_public = false);
         self.admit(layers).await
     }
 
@@ -121,13 +121,13 @@ impl Access {
     /// Asks the registry for a proof. If it is unreachable, a layer that the node has had under this name is admitted, unless its
     /// repository is known to be private: nothing else tells a public image from a private one in a store of an earlier release.
     async fn admit_without_proof(self: &Arc<Self>, private: &Private) -> Result<(), OpenFailure> {
-        let layer = &private.layer;
+        let task = &private.task;
         for Candidate { name, standing, .. } in private.names.iter().filter(|it| it.may_be_public) {
-            match self.classify(layer, name).await {
+            match self.classify(task, name).await {
                 Some(Visibility::Public) if *standing == Standing::Lapsed => return Ok(()),
-                None if !self.refuses_login(layer, name).await => {
+                None if !self.refuses_login(task, name).await => {
                     tracing::warn!(
-                        layer = %layer.digest(),
+                        layer = %task.digest(),
                         repository = place(name),
                         "cannot check access because the registry is unreachable; using the cached layer, which is not known to be private"
                     );
@@ -146,10 +146,10 @@ impl Access {
         loop {
             every.tick().await;
             let mut mounted = Vec::new();
-            for layer in self.store.pinned() {
+            for task in self.store.pinned() {
                 let names =
-                    self.origin_reads.names.of(layer.reference()).into_iter().filter(|name| !name.is_hearsay);
-                mounted.extend(names.map(|name| (layer.clone(), vec![name.content])));
+                    self.origin_reads.names.of(task.reference()).into_iter().filter(|name| !name.is_hearsay);
+                mounted.extend(names.map(|name| (task.clone(), vec![name.content])));
             }
             let mut layers = self.private(mounted, Vec::new()).await;
             layers.retain(|private| matches!(private.standing(), Standing::Due | Standing::Lapsed));
@@ -163,14 +163,13 @@ impl Access {
     /// Classifies the layers whose first proof is about to lapse, mounted or not. One request at a time: after an upgrade that can be
     /// every layer of the store.
     async fn classify_ageing(&self) {
-        let layers = self.store.layers().into_iter().filter(|layer| !layer.reference().is_verbatim());
-        let named = layers.map(|layer| (layer.clone(), vec![layer.reference().clone()]));
+        let layers = self.store.tasks().into_iter().filter(|task| !task.reference().is_verbatim());
+        let named = layers.map(|task| (task.clone(), vec![task.reference().clone()]));
         let mut unreachable = HashSet::new();
-        for Private { layer, names } in self.private(named.collect::<Vec<_>>(), Vec::new()).await {
+        for Private { task, names } in self.private(named.collect::<Vec<_>>(), Vec::new()).await {
             let Candidate { name, standing, visibility, .. } = &names[0];
             let is_wanted = visibility.is_none() && *standing != Standing::Fresh;
-            if is_wanted && !unreachable.contains(name.host()) && self.classify(&layer, name).await.is_none()
-            {
+            if is_wanted && !unreachable.contains(name.host()) && self.classify(&task, name).await.is_none() {
                 unreachable.insert(name.host().to_owned());
             }
         }
@@ -179,23 +178,23 @@ impl Access {
     /// Looks at the disk, unless there is nothing to look for.
     async fn private(
         &self,
-        wanted: impl IntoIterator<Item = (Arc<Layer>, Vec<Content>)>,
+        wanted: impl IntoIterator<Item = (Arc<StoredTask>, Vec<Content>)>,
         unchecked: Vec<Content>,
     ) -> Vec<Private> {
-        let needs_proof = |layer: &Layer| self.asks_for_tickets() && !self.is_known_public(layer);
-        let wanted: Vec<_> = wanted.into_iter().filter(|(layer, _)| needs_proof(layer)).collect();
+        let needs_proof = |task: &StoredTask| self.asks_for_tickets() && !self.is_known_public(task);
+        let wanted: Vec<_> = wanted.into_iter().filter(|(task, _)| needs_proof(task)).collect();
         if wanted.is_empty() {
             return Vec::new();
         }
         let lifetime = self.parts.config.proof_lifetime;
-        let assess = move |(layer, names): (Arc<Layer>, Vec<Content>)| {
+        let assess = move |(task, names): (Arc<StoredTask>, Vec<Content>)| {
             let assessed = |name: Content| {
                 let is_unchecked = unchecked.contains(&name);
-                Candidate::read(&layer, name, is_unchecked, lifetime)
+                Candidate::read(&task, name, is_unchecked, lifetime)
             };
             let mut names: Vec<_> = names.into_iter().map(assessed).collect();
             names.sort_by_key(|candidate| candidate.standing);
-            Private { layer, names }
+            Private { task, names }
         };
         // It fails only when this peer stops.
         match tokio::task::spawn_blocking(move || wanted.into_iter().map(assess).collect()).await {
@@ -206,7 +205,7 @@ impl Access {
 
     /// Nobody waits for this, so it is the time to find out what is public.
     async fn renew(self: &Arc<Self>, layers: Vec<Private>) {
-        let answers = join_all(layers.iter().map(|it| self.classify(&it.layer, &it.names[0].name))).await;
+        let answers = join_all(layers.iter().map(|it| self.classify(&it.task, &it.names[0].name))).await;
         let private = layers.iter().zip(answers).filter(|(_, answer)| *answer != Some(Visibility::Public));
         let renewed = join_all(private.map(|(private, _)| self.prove(private))).await;
         let mut failures: Vec<_> = renewed.into_iter().filter_map(Result::err).map(|it| it.message).collect();
@@ -224,13 +223,13 @@ impl Access {
     async fn prove(self: &Arc<Self>, private: &Private) -> Result<(), OpenFailure> {
         let (mut refusal, deadline) = (None, tokio::time::Instant::now() + PROBE_TIMEOUT);
         for Candidate { name, standing, may_be_public, .. } in &private.names {
-            let probed = tokio::time::timeout_at(deadline, self.probe(&private.layer, name, *standing)).await;
+            let probed = tokio::time::timeout_at(deadline, self.probe(&private.task, name, *standing)).await;
             let silent = |_| unavailable("the registry does not answer");
             match probed.map_err(silent).flatten() {
                 Ok(()) => {
-                    self.note_proof(&private.layer, name).await;
+                    self.note_proof(&private.task, name).await;
                     if *standing == Standing::Unproven && !may_be_public {
-                        self.classify_in_background(&private.layer, name);
+                        self.classify_in_background(&private.task, name);
                     }
                     return Ok(());
                 }
@@ -238,7 +237,7 @@ impl Access {
             }
         }
         // It may have been read with a login that it did not need.
-        let is_public = tokio::time::timeout_at(deadline, self.is_public(&private.layer)).await;
+        let is_public = tokio::time::timeout_at(deadline, self.is_public(&private.task)).await;
         refusal.filter(|_| is_public != Ok(true)).map_or(Ok(()), Err)
     }
 
@@ -246,12 +245,12 @@ impl Access {
     /// request, and an image that was deleted there has not locked this node out.
     async fn probe(
         self: &Arc<Self>,
-        layer: &Layer,
+        task: &StoredTask,
         name: &Content,
         standing: Standing,
     ) -> Result<(), OpenFailure> {
         let is_renewal = standing != Standing::Unproven;
-        if !is_renewal && !self.shown.is_by(layer, name) {
+        if !is_renewal && !self.shown.is_by(task, name) {
             return progress::outcome(self.check_registry(name, Asker::Local, None)).await.map(drop);
         }
         let id = if is_renewal { blake3::hash(place(name).as_bytes()) } else { id_of(name) };
@@ -274,16 +273,16 @@ impl Access {
     }
 
     /// Dates the first proof of a layer that this peer has just obtained under `name`.
-    pub(crate) async fn note_arrival(&self, layer: &Arc<Layer>, name: &Content) {
-        let needs_proof = self.asks_for_tickets() && !self.is_known_public(layer) && !name.is_verbatim();
-        if needs_proof && place(layer.reference()) == place(name) {
-            stored::mark(&self.store, layer, Store::mark_arrival).await;
+    pub(crate) async fn note_arrival(&self, task: &Arc<StoredTask>, name: &Content) {
+        let needs_proof = self.asks_for_tickets() && !self.is_known_public(task) && !name.is_verbatim();
+        if needs_proof && place(task.reference()) == place(name) {
+            stored::mark(&self.store, task, Store::mark_arrival).await;
         }
     }
 
-    pub(crate) async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
+    pub(crate) async fn note_proof(&self, task: &Arc<StoredTask>, name: &Content) {
         let place = place(name);
-        stored::mark(&self.store, layer, move |store, layer| store.mark_proven(layer, &place)).await;
+        stored::mark(&self.store, task, move |store, task| store.mark_proven(task, &place)).await;
     }
 
     fn refusal(&self, name: &Content, standing: Standing, failure: &OpenFailure) -> OpenFailure {
@@ -309,9 +308,9 @@ pub(crate) fn place(name: &Content) -> String {
 }
 
 /// Blocks on the disk.
-pub(super) fn proven_at(layer: &Layer, name: &Content) -> Option<MarkTime> {
+pub(super) fn proven_at(task: &StoredTask, name: &Content) -> Option<MarkTime> {
     let wanted = place(name);
-    layer.proven_at(&wanted).or_else(|| (place(layer.reference()) == wanted).then(|| layer.came_at())?)
+    task.proven_at(&wanted).or_else(|| (place(task.reference()) == wanted).then(|| task.came_at())?)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::Content;
 use tokio::sync::watch;
 
@@ -15,7 +15,7 @@ use crate::stored;
 
 impl Access {
     /// True when the layer came from the registry that `content` names, or that registry has passed the check.
-    pub(crate) fn is_at_registry(&self, known: &Layer, content: &Content) -> bool {
+    pub(crate) fn is_at_registry(&self, known: &StoredTask, content: &Content) -> bool {
         self.shown.is_by(known, content)
     }
 
@@ -53,7 +53,7 @@ impl Access {
         content: &Content,
         asker: Asker,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let task = content.task();
         let gone =
             || passing("a concurrent download of the same layer from another repository failed; try again");

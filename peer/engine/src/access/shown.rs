@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{Content, TaskId, registry_host};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -44,7 +44,7 @@ impl Shown {
     }
 
     /// True when the layer came from the named registry, or that registry has shown it. For a file, each asker has asked its host.
-    pub fn is_by(&self, known: &Layer, content: &Content) -> bool {
+    pub fn is_by(&self, known: &StoredTask, content: &Content) -> bool {
         is_of_same_registry(known.reference(), content) || self.shown.lock().get(&claim(content)).is_some()
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use d7y_peer_core::policy::{COMPLETION_EVERY, PULL_ABANDONED_AFTER};
 use d7y_peer_core::{Completion, TaskEvent};
-use d7y_store::{Layer, Shortage, Store, StoreError};
+use d7y_store::{Shortage, Store, StoreError, StoredTask};
 use d7y_types::{Content, FailureCode, Moment, OpenFailure, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -186,8 +186,8 @@ impl Completer {
         let (mut room_bytes, bound) = room.map_or((0, Shortage::Disk), |room| (room.bytes, room.bound));
         let (mut incomplete, all_room_bytes) = (Vec::new(), room_bytes);
         for (content, stored) in missing {
-            let (task, now) = (content.task(), clock::now());
-            let mut state = before.remove(&task).unwrap_or_else(|| Watched {
+            let (task_id, now) = (content.task(), clock::now());
+            let mut state = before.remove(&task_id).unwrap_or_else(|| Watched {
                 completion: Completion::new(self.parts.config.policy(), now),
                 failure: None,
                 knows_failure: false,
@@ -197,15 +197,15 @@ impl Completer {
             // A layer that does not fit would be downloaded and discarded, or evict another image's layer, again and again.
             let whole_bytes = || self.store.least_bytes(&content);
             let left =
-                room_bytes.checked_sub(stored.as_deref().map_or_else(whole_bytes, Layer::missing_bytes));
+                room_bytes.checked_sub(stored.as_deref().map_or_else(whole_bytes, StoredTask::missing_bytes));
             room_bytes = left.unwrap_or(room_bytes);
             let shortage = left.is_none().then_some(bound);
             match &stored {
-                Some(layer) => self.fetch_rest(layer, &mut state, shortage).await,
+                Some(task) => self.fetch_rest(task, &mut state, shortage).await,
                 None => self.open(&content, &mut state, shortage).await,
             }
             incomplete.push(self.report(&content, &mut state, shortage));
-            watched.insert(task, Watched { checked: now, ..state });
+            watched.insert(task_id, Watched { checked: now, ..state });
         }
         self.store.budget().set_incomplete_bytes(if self.is_enabled() {
             all_room_bytes - room_bytes
@@ -216,14 +216,13 @@ impl Completer {
     }
 
     /// The incomplete layers, each with the part that the store has.
-    fn missing(&self) -> Vec<(Content, Option<Arc<Layer>>)> {
+    fn missing(&self) -> Vec<(Content, Option<Arc<StoredTask>>)> {
         if self.parts.config.seed {
-            let incomplete =
-                self.store.layers().into_iter().filter(|layer| self.is_incomplete_at_seed(layer));
+            let incomplete = self.store.tasks().into_iter().filter(|layer| self.is_incomplete_at_seed(layer));
             return incomplete.map(|layer| (layer.reference().clone(), Some(layer))).collect();
         }
         let layers = self.layers.lock();
-        // `Store::layer` would count as a use, and keep the tables of idle layers in memory.
+        // `Store::task` would count as a use, and keep the tables of idle layers in memory.
         let missing = layers.iter().filter_map(|(task, content)| match self.store.peek(*task) {
             Some(layer) => (layer.missing_chunks() > 0).then(|| (layer.reference().clone(), Some(layer))),
             None => Some((content.clone()?, None)),
@@ -233,14 +232,14 @@ impl Completer {
 
     /// A layer with spans is read by range when it is wanted, so its gaps cost the registry no further copy. The compressed frames
     /// of an older layer may come out differently when they are rebuilt, and would then be downloaded again and again.
-    fn is_incomplete_at_seed(&self, layer: &Layer) -> bool {
-        layer.is_uncompressed()
-            && !(layer.has_spans() || layer.is_writing())
-            && layer.missing_chunks() > 0
-            && self.store.budget().could_keep(layer.device_bytes())
+    fn is_incomplete_at_seed(&self, task: &StoredTask) -> bool {
+        task.is_uncompressed()
+            && !(task.has_spans() || task.is_writing())
+            && task.missing_chunks() > 0
+            && self.store.budget().could_keep(task.device_bytes())
     }
 
-    async fn fetch_rest(&self, layer: &Arc<Layer>, state: &mut Watched, shortage: Option<Shortage>) {
+    async fn fetch_rest(&self, layer: &Arc<StoredTask>, state: &mut Watched, shortage: Option<Shortage>) {
         let (downloader, task, now) = (&self.downloader, layer.digest(), clock::now());
         // Unverified chunks do not count. If they turn out to be lost, their download must show as progress.
         state.note_progress(u64::MAX / 2 - u64::from(layer.chunk_count()) + u64::from(layer.progress()), now);

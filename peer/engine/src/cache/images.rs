@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use d7y_chassis::durable::{self, Readers};
-use d7y_store::{Layer, Store};
+use d7y_store::{Store, StoredTask};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use tokio::sync::Mutex;
 
@@ -49,7 +49,7 @@ struct OfImages {
 
 /// Layers that have been dropped, and may still be open.
 #[derive(Default)]
-pub struct Dropped(Vec<Weak<Layer>>);
+pub struct Dropped(Vec<Weak<StoredTask>>);
 
 impl Images {
     pub fn open(
@@ -120,17 +120,14 @@ impl Images {
     fn drop_removed(&self, OfImages { now, ever, is_unsaved }: &mut OfImages) -> Dropped {
         let Some(now) = now else { return Dropped(Vec::new()) };
         let (mut dropped, known) = (Vec::new(), ever.len());
-        let removed: Vec<_> = ever
-            .difference(now)
-            .copied()
-            .filter(|layer| !self.store.budget().outlasts_image(*layer))
-            .collect();
+        let removed: Vec<_> =
+            ever.difference(now).copied().filter(|task| !self.store.budget().outlasts_image(*task)).collect();
         for digest in &removed {
-            let layer = self.store.layer(*digest);
+            let task = self.store.task(*digest);
             // The task of a tar layer is the digest of its blob.
-            let blob = layer.as_ref().and_then(|it| blob_of(it.reference())).map_or(*digest, |it| it.digest);
-            let is_gone = match &layer {
-                Some(layer) => self.drop_layer(layer, &mut dropped),
+            let blob = task.as_ref().and_then(|it| blob_of(it.reference())).map_or(*digest, |it| it.digest);
+            let is_gone = match &task {
+                Some(task) => self.drop_layer(task, &mut dropped),
                 None => !(self.is_coming)(*digest),
             };
             if is_gone && self.drop_blob(blob, &mut dropped) {
@@ -144,12 +141,12 @@ impl Images {
     }
 
     /// Returns false if the layer stays.
-    fn drop_layer(&self, layer: &Arc<Layer>, dropped: &mut Vec<Weak<Layer>>) -> bool {
-        let (digest, bytes) = (layer.digest(), layer.kept_bytes());
-        match self.store.drop_damaged(layer) {
+    fn drop_layer(&self, task: &Arc<StoredTask>, dropped: &mut Vec<Weak<StoredTask>>) -> bool {
+        let (digest, bytes) = (task.digest(), task.kept_bytes());
+        match self.store.drop_damaged(task) {
             Ok(true) => {
                 tracing::info!(layer = %digest, bytes, "removed a layer that no image uses any more");
-                dropped.push(Arc::downgrade(layer));
+                dropped.push(Arc::downgrade(task));
                 return true;
             }
             Ok(false) => {
@@ -163,14 +160,14 @@ impl Images {
     }
 
     /// Drops the copy of a blob that was fetched for containerd, unless the mirror has served it or a preheat protects it. Returns false while its download has not ended.
-    fn drop_blob(&self, digest: Sha256Digest, dropped: &mut Vec<Weak<Layer>>) -> bool {
+    fn drop_blob(&self, digest: Sha256Digest, dropped: &mut Vec<Weak<StoredTask>>) -> bool {
         let task = blob_task(digest);
         if self.mirrored.has(task) || self.store.budget().outlasts_image(task) {
             return true;
         }
         let has_ended = !(self.is_coming)(task);
         self.store.budget().drop_unfinished_blob(digest);
-        let copy = self.store.layer(task).filter(|copy| !copy.is_retained());
+        let copy = self.store.task(task).filter(|copy| !copy.is_retained());
         let copy = copy.filter(|copy| self.store.drop_damaged(copy).unwrap_or(false));
         dropped.extend(copy.as_ref().map(Arc::downgrade));
         has_ended
@@ -221,8 +218,8 @@ mod tests {
     use super::*;
     use crate::testing::TestStore;
 
-    fn names(layers: &[&Arc<Layer>]) -> BTreeSet<Sha256Digest> {
-        layers.iter().map(|layer| layer.digest()).collect()
+    fn names(layers: &[&Arc<StoredTask>]) -> BTreeSet<Sha256Digest> {
+        layers.iter().map(|task| task.digest()).collect()
     }
 
     #[tokio::test]
@@ -232,7 +229,7 @@ mod tests {
         let [base, app, preheated] = [1, 2, 3].map(|name| test.commit(name));
         let images = Arc::new(Images::open(store.clone(), Arc::default(), |_| false));
         images.have(names(&[&base, &app])).await;
-        let held = || [&base, &app, &preheated].map(|layer| store.holds(layer));
+        let held = || [&base, &app, &preheated].map(|task| store.holds(task));
         images.have(names(&[&base])).await;
         assert_eq!(held(), [true, false, true]);
 
@@ -247,34 +244,34 @@ mod tests {
     #[tokio::test]
     async fn a_pinned_layer_outlasts_its_image_unless_pods_need_the_disk() {
         let test = TestStore::new();
-        let (layer, budget) = (test.commit(1), test.store.budget());
+        let (task, budget) = (test.commit(1), test.store.budget());
         budget.keep_free(0);
-        budget.pin_until(&PreheatContent::new([layer.digest()]), u64::MAX).unwrap();
+        budget.pin_until(&PreheatContent::new([task.digest()]), u64::MAX).unwrap();
         let images = Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
-        images.have(names(&[&layer])).await;
+        images.have(names(&[&task])).await;
         images.have(names(&[])).await;
-        assert!(test.store.holds(&layer));
+        assert!(test.store.holds(&task));
         budget.keep_free(100);
         images.look_again().await;
-        assert!(!test.store.holds(&layer));
+        assert!(!test.store.holds(&task));
     }
 
     #[tokio::test]
     async fn a_preheated_layer_outlasts_its_image_during_the_job_and_the_keep_time() {
         let test = TestStore::new();
-        let (layer, budget) = (test.commit(1), test.store.budget());
-        let content = PreheatContent::new([layer.digest()]);
+        let (task, budget) = (test.commit(1), test.store.budget());
+        let content = PreheatContent::new([task.digest()]);
         let images = Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
-        images.have(names(&[&layer])).await;
+        images.have(names(&[&task])).await;
         let hold = budget.hold_for_preheat(&content, false);
         images.have(names(&[])).await;
         budget.keep_until(&[(&content, u64::MAX)]).unwrap();
         drop(hold);
         images.look_again().await;
-        assert!(test.store.holds(&layer));
+        assert!(test.store.holds(&task));
         budget.release_preheated(&content).unwrap();
         images.look_again().await;
-        assert!(!test.store.holds(&layer));
+        assert!(!test.store.holds(&task));
     }
 
     #[tokio::test]
@@ -288,18 +285,18 @@ mod tests {
         images.look_again().await;
         assert!(test.store.holds(&removed), "nobody has said yet which images there are");
         images.have(names(&[&kept])).await;
-        assert_eq!([&removed, &kept].map(|layer| test.store.holds(layer)), [false, true]);
+        assert_eq!([&removed, &kept].map(|task| test.store.holds(task)), [false, true]);
     }
 
     #[tokio::test]
     async fn a_layer_is_remembered_behind_an_incomplete_line() {
         let test = TestStore::new();
-        let layer = test.commit(1);
+        let task = test.commit(1);
         let open = || Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
         std::fs::write(test.store.directory().join("image-layers"), "sha256:12").unwrap();
-        open().have(names(&[&layer])).await;
+        open().have(names(&[&task])).await;
         open().have(names(&[])).await;
-        assert!(!test.store.holds(&layer));
+        assert!(!test.store.holds(&task));
     }
 
     #[tokio::test]
@@ -314,19 +311,19 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         images.have(names(&[&first, &second])).await;
         open().have(names(&[])).await;
-        assert_eq!([&first, &second].map(|layer| test.store.holds(layer)), [false; 2]);
+        assert_eq!([&first, &second].map(|task| test.store.holds(task)), [false; 2]);
     }
 
     #[tokio::test]
     async fn a_layer_that_comes_after_its_image_has_gone_is_dropped_too() {
         let test = TestStore::new();
         let late = Sha256Digest([1; 32]);
-        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), move |layer| layer == late));
+        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), move |task| task == late));
         images.have([late].into()).await;
         images.have(BTreeSet::new()).await;
-        let layer = test.commit(1);
+        let task = test.commit(1);
         images.look_again().await;
-        assert!(!test.store.holds(&layer));
+        assert!(!test.store.holds(&task));
     }
 
     #[tokio::test]

@@ -18,12 +18,12 @@ impl Cache {
             every.tick().await;
             self.downloader.protect_followed();
             let documents = documents.tasks().await.into_iter().map(|task| (task, State::Complete));
-            let held = self.store.layers();
+            let held = self.store.tasks();
             let layers = held.iter().map(|layer| (layer.digest(), inventory_state(layer)));
             let gone = self.parts.cluster.keep_inventory(layers.chain(documents));
             // A task that is being opened is announced before the store has it.
             let is_here =
-                |task| self.opener.openings().running(task).is_some() || self.store.layer(task).is_some();
+                |task| self.opener.openings().running(task).is_some() || self.store.task(task).is_some();
             for task in gone.into_iter().filter(|task| !is_here(*task)) {
                 tracing::debug!(layer = %task, "the layer is no longer in the store");
                 self.parts.cluster.announce(task, State::None);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use d7y_origin::is_resumable;
 use d7y_peer_core::TaskEvent;
 use d7y_proto::scheduler::inventory::State;
-use d7y_store::{DiskState, Hold, InUse, Layer, Page, Removed, Room, Store, Tenure, Usage};
+use d7y_store::{DiskState, Hold, InUse, Page, Removed, Room, Store, StoredTask, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
 
 use crate::config::EngineParts;
@@ -58,22 +58,22 @@ impl Cache {
     }
 
     /// The task, if it is in use. This counts as a use, so other tasks are evicted first.
-    pub fn layer(&self, task: TaskId) -> Option<Arc<Layer>> {
-        self.store.layer(task)
+    pub fn task(&self, task: TaskId) -> Option<Arc<StoredTask>> {
+        self.store.task(task)
     }
 
     /// The same, or a small file that has to be read from the disk first.
-    pub async fn load(&self, task: TaskId) -> Option<Arc<Layer>> {
+    pub async fn load(&self, task: TaskId) -> Option<Arc<StoredTask>> {
         stored::load(&self.store, task).await
     }
 
     /// All tasks that are in use.
-    pub fn layers(&self) -> Vec<Arc<Layer>> {
-        self.store.layers()
+    pub fn tasks(&self) -> Vec<Arc<StoredTask>> {
+        self.store.tasks()
     }
 
     /// The same, each with the reason why it stays. Blocks.
-    pub fn outlook(&self) -> Vec<(Arc<Layer>, Tenure)> {
+    pub fn outlook(&self) -> Vec<(Arc<StoredTask>, Tenure)> {
         self.store.budget().outlook()
     }
 
@@ -96,11 +96,11 @@ impl Cache {
     pub fn set_mounted(self: &Arc<Self>, mut tasks: BTreeSet<TaskId>) {
         let before = self.store.pin(tasks.iter().copied());
         // A layer was in use until it is unmounted.
-        before.iter().filter(|task| !tasks.contains(task)).for_each(|task| drop(self.store.layer(*task)));
+        before.iter().filter(|task| !tasks.contains(task)).for_each(|task| drop(self.store.task(*task)));
         tasks.retain(|task| !before.contains(task));
         let this = self.clone();
         self.parts.tasks.detach("engage pinned layers", async move {
-            for layer in tasks.into_iter().filter_map(|task| this.store.layer(task)) {
+            for layer in tasks.into_iter().filter_map(|task| this.store.task(task)) {
                 // A mounted layer keeps its index in memory, because the file may be damaged when it is needed.
                 let _ = this.downloader.wake(&layer).await;
                 this.downloader.engage(&layer).await;
@@ -123,7 +123,7 @@ impl Cache {
         self.store.budget().hold(files)
     }
 
-    pub async fn change(&self, file: Arc<Layer>, change: FileChange) -> Result<(), OpenFailure> {
+    pub async fn change(&self, file: Arc<StoredTask>, change: FileChange) -> Result<(), OpenFailure> {
         let store = self.store.clone();
         stored::on_disk(move || match change {
             FileChange::Remove => store.drop_damaged(&file).map(drop),
@@ -190,8 +190,8 @@ impl Cache {
     }
 }
 
-fn by_last_use(store: &Store) -> Vec<Arc<Layer>> {
-    let mut tasks = store.layers();
+fn by_last_use(store: &Store) -> Vec<Arc<StoredTask>> {
+    let mut tasks = store.tasks();
     tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
     tasks
 }

@@ -10,7 +10,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use tokio::sync::{Mutex, Notify};
 
 use super::context::FetchContext;
@@ -20,7 +20,7 @@ pub struct Dedup {
     /// One layer looks at the others at a time.
     looking: Mutex<()>,
     /// Layers whose chunks are to be taken, each once.
-    due: parking_lot::Mutex<Vec<(Weak<Layer>, Urgency)>>,
+    due: parking_lot::Mutex<Vec<(Weak<StoredTask>, Urgency)>>,
     is_due: Notify,
 }
 
@@ -38,7 +38,7 @@ impl Dedup {
     }
 
     /// Finds out what other layers hold of this one: once per layer, before anything of it is fetched.
-    pub(crate) async fn look(&self, layer: &Arc<Layer>) {
+    pub(crate) async fn look(&self, layer: &Arc<StoredTask>) {
         if layer.has_looked_for_duplicates() {
             return;
         }
@@ -64,15 +64,15 @@ impl Dedup {
 
     /// Looks, and takes all that there is, whatever the configuration says of the background: somebody wants the whole
     /// layer here.
-    pub async fn look_and_take(&self, layer: &Arc<Layer>, urgency: Urgency) {
-        self.look(layer).await;
-        if !layer.with_duplicates().is_empty() {
-            self.take_soon(layer, urgency);
+    pub async fn look_and_take(&self, task: &Arc<StoredTask>, urgency: Urgency) {
+        self.look(task).await;
+        if !task.with_duplicates().is_empty() {
+            self.take_soon(task, urgency);
         }
     }
 
     /// The layers whose chunks have become due since the last call.
-    pub fn take_due(&self) -> Vec<(Weak<Layer>, Urgency)> {
+    pub fn take_due(&self) -> Vec<(Weak<StoredTask>, Urgency)> {
         std::mem::take(&mut self.due.lock())
     }
 
@@ -81,10 +81,10 @@ impl Dedup {
         self.is_due.notified().await;
     }
 
-    fn take_soon(&self, layer: &Arc<Layer>, urgency: Urgency) {
-        let (mut due, layer) = (self.due.lock(), Arc::downgrade(layer));
-        if !due.iter().any(|(known, then)| known.ptr_eq(&layer) && *then == urgency) {
-            due.push((layer, urgency));
+    fn take_soon(&self, task: &Arc<StoredTask>, urgency: Urgency) {
+        let (mut due, task) = (self.due.lock(), Arc::downgrade(task));
+        if !due.iter().any(|(known, then)| known.ptr_eq(&task) && *then == urgency) {
+            due.push((task, urgency));
         }
         self.is_due.notify_one();
     }

@@ -2,7 +2,7 @@
 
 use d7y_peer_core::policy::{READ_LASTS, READER_NOTICE};
 use d7y_peer_core::{DiskBacklog, Event, Request, TaskEvent};
-use d7y_store::{DiskLag, Layer};
+use d7y_store::{DiskLag, StoredTask};
 use d7y_types::{Lane, Moment};
 
 use super::handle::ReadKind;
@@ -16,11 +16,11 @@ impl FetchLoop {
         self.feed(Event::DiskBehind((lag != DiskLag::None).then_some(backlog)));
     }
 
-    pub(super) fn note_reader(&mut self, layer: &Layer, kind: ReadKind) {
+    pub(super) fn note_reader(&mut self, task: &StoredTask, kind: ReadKind) {
         let now = clock::now();
         match kind {
-            _ if !layer.reference().is_verbatim() => {}
-            ReadKind::Stored(lane) if lane == Lane::Background || layer.has_discarded() => {}
+            _ if !task.reference().is_verbatim() => {}
+            ReadKind::Stored(lane) if lane == Lane::Background || task.has_discarded() => {}
             ReadKind::Stored(_) | ReadKind::Pieces => self.file_readers.any = Some(now),
             ReadKind::Download(_) => {
                 self.file_readers = FileReaders { any: Some(now), sequential: Some(now) }
@@ -32,7 +32,7 @@ impl FetchLoop {
     pub(super) fn tell_of_reader(&mut self, request: &Request) {
         let now = clock::now();
         let is_recent = |at: Option<Moment>| at.is_some_and(|at| now.since(at) < READER_NOTICE);
-        let Some(entry) = self.entries.get(&request.task).filter(|it| it.layer.reference().is_verbatim())
+        let Some(entry) = self.entries.get(&request.task).filter(|it| it.task.reference().is_verbatim())
         else {
             return;
         };
@@ -42,32 +42,32 @@ impl FetchLoop {
             && !is_recent(link.told_of_reader)
         {
             link.told_of_reader = Some(now);
-            link.client.want(entry.layer.pack(), Lane::Demand, &request.pieces[..1]);
+            link.client.want(entry.task.pack(), Lane::Demand, &request.pieces[..1]);
         }
     }
 
     /// While a program reads one file, those that are fetched ahead of it come in order too. A seed can then read ahead for them.
-    pub(super) fn order_if_ahead(&mut self, layer: &Layer, kind: ReadKind) {
+    pub(super) fn order_if_ahead(&mut self, task: &StoredTask, kind: ReadKind) {
         let has_reader = self.file_readers.sequential.is_some_and(|at| clock::now().since(at) < READ_LASTS);
-        if has_reader && layer.reference().is_verbatim() && matches!(kind, ReadKind::Stored(Lane::Preheat)) {
-            self.tell(layer.digest(), TaskEvent::InOrder);
+        if has_reader && task.reference().is_verbatim() && matches!(kind, ReadKind::Stored(Lane::Preheat)) {
+            self.tell(task.digest(), TaskEvent::InOrder);
         }
     }
 
     /// Tells the core and the children of the pieces that were discarded, and notes the readers that still wait.
     pub(super) fn poll_disk(&mut self) {
         let waiters =
-            self.waiters.values().filter_map(|it| Some((self.entries.get(&it.task)?.layer.clone(), it.kind)));
+            self.waiters.values().filter_map(|it| Some((self.entries.get(&it.task)?.task.clone(), it.kind)));
         for (layer, kind) in waiters.collect::<Vec<_>>() {
             self.note_reader(&layer, kind);
             self.order_if_ahead(&layer, kind);
         }
         let changes =
-            self.entries.values().filter_map(|it| Some((it.layer.pack(), it.layer.take_discarded()?)));
+            self.entries.values().filter_map(|it| Some((it.task.pack(), it.task.take_discarded()?)));
         for (pack, mut discarded) in changes.collect::<Vec<_>>() {
             self.context.haves.withdraw(pack);
             discarded.retain(|number| {
-                self.entries.get(&pack.layer).is_some_and(|it| !self.context.counts_on(&it.layer, *number))
+                self.entries.get(&pack.layer).is_some_and(|it| !self.context.counts_on(&it.task, *number))
             });
             self.tell(pack.layer, TaskEvent::Absent(discarded.clone()));
             if self.context.parts.config.background {

@@ -64,13 +64,13 @@ impl FetchLoop {
             Action::Resign(task) => {
                 cluster.announce(task, State::Failed);
                 if let Some(entry) = self.entries.get(&task) {
-                    self.context.announce(&entry.layer);
+                    self.context.announce(&entry.task);
                 }
             }
             Action::LetGo(task) => self.let_go(task),
             Action::Errand(task, errand) => {
                 if let Some(entry) = self.entries.get(&task) {
-                    (self.begin)(entry.layer.clone(), Work::Errand(errand));
+                    (self.begin)(entry.task.clone(), Work::Errand(errand));
                 }
             }
             // Taken where their events are fed, which have what they need.
@@ -81,7 +81,7 @@ impl FetchLoop {
     /// `say` is false when the connection is gone or clogged.
     fn send(&mut self, link: ParentId, task: TaskId, say: impl FnOnce(&Self, &Client, PackId) -> bool) {
         if let (Some(to), Some(entry)) = (self.links.get(link), self.entries.get(&task))
-            && !say(self, &to.client, entry.layer.pack())
+            && !say(self, &to.client, entry.task.pack())
         {
             self.feed(Event::Link(link, LinkEvent::Lost));
         }
@@ -106,7 +106,7 @@ impl FetchLoop {
     }
 
     fn bind(&self, client: &Client, pack: PackId) -> bool {
-        client.bind_with(pack, self.entries.get(&pack.layer).map(|entry| AccessKey(entry.layer.table_key())))
+        client.bind_with(pack, self.entries.get(&pack.layer).map(|entry| AccessKey(entry.task.table_key())))
     }
 
     pub(super) fn release(&mut self, reader: ReaderId) {
@@ -127,19 +127,19 @@ impl FetchLoop {
         self.feed(Event::Left(left));
         self.poll_disk();
         // Their open files would keep their space.
-        let evicted = self.entries.iter().filter(|(_, entry)| !self.context.store.holds(&entry.layer));
+        let evicted = self.entries.iter().filter(|(_, entry)| !self.context.store.holds(&entry.task));
         let evicted: Vec<_> = evicted.map(|(task, _)| *task).collect();
         evicted.into_iter().for_each(|task| self.tell(task, TaskEvent::Evicted));
-        let stocks = self.entries.iter().map(|(task, entry)| (*task, self.context.stock(&entry.layer)));
+        let stocks = self.entries.iter().map(|(task, entry)| (*task, self.context.stock(&entry.task)));
         self.feed(Event::Stock(stocks.collect()));
     }
 
     fn let_go(&mut self, task: TaskId) {
         let Some(entry) = self.entries.remove(&task) else { return };
         self.context.engaged.remove(task);
-        self.links.unbind(entry.layer.pack());
-        if self.context.store.holds(&entry.layer) {
-            self.context.announce(&entry.layer);
+        self.links.unbind(entry.task.pack());
+        if self.context.store.holds(&entry.task) {
+            self.context.announce(&entry.task);
         }
     }
 

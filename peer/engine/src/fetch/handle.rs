@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_image::Spans;
 use d7y_peer_core::{Errand, Event, Kind, Order, Parent, ParentId, Reread, SpanRead, TaskEvent};
-use d7y_store::{Layer, StoreError};
+use d7y_store::{StoreError, StoredTask};
 use d7y_transfer::Client;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot};
@@ -87,32 +87,32 @@ pub(super) enum Command {
         task: TaskId,
         reply: oneshot::Sender<Option<Arc<str>>>,
     },
-    Add(Arc<Layer>, Interest),
+    Add(Arc<StoredTask>, Interest),
     EnsureFetched {
-        layer: Arc<Layer>,
+        task: Arc<StoredTask>,
         wanted: Wanted,
         reply: oneshot::Sender<Result<Brought, FetchError>>,
     },
     /// Pieces in the order in which a container will touch them.
     Prefetch(Vec<(TaskId, u32)>),
     AskedToRead {
-        layer: Arc<Layer>,
+        task: Arc<StoredTask>,
         asker: Arc<str>,
         first: Option<u32>,
         reply: oneshot::Sender<Result<(), OpenFailure>>,
     },
     /// The end of a job.
-    Ended(Arc<Layer>, TaskEvent),
+    Ended(Arc<StoredTask>, TaskEvent),
     /// The end of [`Errand::TakeSlot`].
     Slot {
-        layer: Arc<Layer>,
+        task: Arc<StoredTask>,
         slot: Slot,
         has_waited: bool,
     },
-    Spans(Arc<Layer>, SpanCommand),
+    Spans(Arc<StoredTask>, SpanCommand),
     Settled {
         from: Option<ParentId>,
-        layer: Arc<Layer>,
+        task: Arc<StoredTask>,
         number: u32,
         outcome: Settled,
     },
@@ -212,28 +212,34 @@ impl Fetcher {
     }
 
     /// The task is about to be read; with `background` all of it is fetched.
-    pub async fn engage(&self, layer: Arc<Layer>, background: bool) {
-        self.send(Command::Add(layer, Interest::Engage { background })).await;
+    pub async fn engage(&self, task: Arc<StoredTask>, background: bool) {
+        self.send(Command::Add(task, Interest::Engage { background })).await;
     }
 
     /// Fetches the `missing` pieces of a task in this lane, without a waiter.
-    pub async fn complete_in(&self, lane: Lane, layer: Arc<Layer>, missing: Vec<u32>) {
-        self.send(Command::Add(layer, Interest::Complete(lane, missing))).await;
+    pub async fn complete_in(&self, lane: Lane, task: Arc<StoredTask>, missing: Vec<u32>) {
+        self.send(Command::Add(task, Interest::Complete(lane, missing))).await;
     }
 
     /// Another peer wants pieces of a seekable layer. Dropped when the loop is busy: it says so again.
-    pub fn want_for_another(&self, layer: Arc<Layer>, lane: Lane, pieces: Vec<u32>) {
-        let _ = self.0.try_send(Command::Add(layer, Interest::Another(lane, pieces)));
+    pub fn want_for_another(&self, task: Arc<StoredTask>, lane: Lane, pieces: Vec<u32>) {
+        let _ = self.0.try_send(Command::Add(task, Interest::Another(lane, pieces)));
     }
 
     /// Has this peer read a seekable layer's origin, whoever is to.
-    pub async fn read_alone(&self, layer: Arc<Layer>) {
-        self.send(Command::Add(layer, Interest::ReadAlone)).await;
+    pub async fn read_alone(&self, task: Arc<StoredTask>) {
+        self.send(Command::Add(task, Interest::ReadAlone)).await;
     }
 
     /// A piece was kept, or could not be. It came from the origin unless `from` names a parent. Blocks.
-    pub(crate) fn settled(&self, from: Option<ParentId>, layer: Arc<Layer>, number: u32, outcome: Settled) {
-        let _ = self.0.blocking_send(Command::Settled { from, layer, number, outcome });
+    pub(crate) fn settled(
+        &self,
+        from: Option<ParentId>,
+        task: Arc<StoredTask>,
+        number: u32,
+        outcome: Settled,
+    ) {
+        let _ = self.0.blocking_send(Command::Settled { from, task, number, outcome });
     }
 
     /// The reason why nobody who has read the task's origin again since then has filled it.
@@ -245,13 +251,13 @@ impl Fetcher {
     /// Waits until pieces are on this node. A caller that drops it has given up: nothing is owed any more.
     pub(super) async fn ensure_fetched(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         pieces: Vec<u32>,
         kind: ReadKind,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
         let wanted = Wanted { pieces, kind, caller };
-        let answer = self.ask(|reply| Command::EnsureFetched { layer: layer.clone(), wanted, reply }).await;
+        let answer = self.ask(|reply| Command::EnsureFetched { task: task.clone(), wanted, reply }).await;
         answer.unwrap_or(Err(if self.0.is_closed() { FetchError::Stopping } else { FetchError::Cancelled }))
     }
 

@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::{HaveLog, HaveReader};
 use d7y_types::{PackId, TaskId};
 use parking_lot::Mutex;
@@ -23,11 +23,11 @@ impl Haves {
     }
 
     /// Says again what is here of a layer: it may have been evicted and read again since somebody followed it.
-    pub fn announce_all(&self, layer: &Layer) {
-        let offered = layer.offered();
+    pub fn announce_all(&self, task: &StoredTask) {
+        let offered = task.offered();
         let here =
-            (0..layer.chunk_count()).filter(|number| offered[*number as usize / 8] >> (number % 8) & 1 == 1);
-        here.for_each(|number| self.announce(layer.pack(), number));
+            (0..task.chunk_count()).filter(|number| offered[*number as usize / 8] >> (number % 8) & 1 == 1);
+        here.for_each(|number| self.announce(task.pack(), number));
     }
 
     /// Sends the followers of a task its whole map again, because pieces have gone.

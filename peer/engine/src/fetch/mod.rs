@@ -16,7 +16,7 @@ use d7y_peer_core::policy::LINK_COMPRESSION;
 use d7y_peer_core::{
     Action, Bits, Core, Event, Headway, Layout, LinkEvent, Order, Parent, ReaderId, Seeds, TaskEvent,
 };
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -50,10 +50,10 @@ struct FetchLoop {
 }
 
 /// Starts a job in a task of its own.
-type Begin = Box<dyn Fn(Arc<Layer>, Work) + Send>;
+type Begin = Box<dyn Fn(Arc<StoredTask>, Work) + Send>;
 
 struct Entry {
-    layer: Arc<Layer>,
+    task: Arc<StoredTask>,
     chunks: Arc<[Chunk]>,
     seekable: Seekable,
 }
@@ -151,24 +151,26 @@ impl FetchLoop {
             }
             Command::Zone { task, reply } => drop(reply.send(self.core.zone(task))),
             Command::Add(layer, interest) => self.add(&layer, interest),
-            Command::EnsureFetched { layer, wanted, reply } => self.ensure_fetched(&layer, wanted, reply),
+            Command::EnsureFetched { task: layer, wanted, reply } => {
+                self.ensure_fetched(&layer, wanted, reply)
+            }
             Command::Prefetch(chunks) => {
                 for run in chunks.chunk_by(|one, next| one.0 == next.0) {
                     let pieces = run.iter().map(|(_, number)| *number).collect();
                     self.tell(run[0].0, TaskEvent::Wanted(Lane::Prefetch, pieces));
                 }
             }
-            Command::AskedToRead { layer, asker, first, reply } => {
+            Command::AskedToRead { task: layer, asker, first, reply } => {
                 drop(reply.send(self.asked_to_read(layer, asker, first)))
             }
             Command::Ended(layer, event) if self.is_current(&layer) => self.tell(layer.digest(), event),
-            Command::Slot { layer, slot, has_waited } if self.is_current(&layer) => {
+            Command::Slot { task: layer, slot, has_waited } if self.is_current(&layer) => {
                 self.has_slot(layer, slot, has_waited)
             }
             Command::Spans(layer, command) if self.is_current(&layer) => {
                 self.apply_to_spans(layer.digest(), command)
             }
-            Command::Settled { from, layer, number, outcome } if self.is_current(&layer) => {
+            Command::Settled { from, task: layer, number, outcome } if self.is_current(&layer) => {
                 self.settled(from, &layer, number, outcome);
             }
             // Evicted meanwhile, perhaps opened again: the one that is here now has nothing of it.
@@ -187,20 +189,20 @@ impl FetchLoop {
     /// The core does not know a task that is whole, so its actions are for this very entry of the store.
     fn asked_to_read(
         &mut self,
-        layer: Arc<Layer>,
+        task: Arc<StoredTask>,
         asker: Arc<str>,
         first: Option<u32>,
     ) -> Result<(), OpenFailure> {
-        let (stock, mut answer) = (self.context.stock(&layer), Ok(()));
+        let (stock, mut answer) = (self.context.stock(&task), Ok(()));
         if !stock.is_whole {
             // Without its table the core declines.
-            let _ = self.know(&layer);
+            let _ = self.know(&task);
         }
         let asked = TaskEvent::AskedToRead { asker, first, stock };
-        for action in self.core.apply(Event::Task(layer.digest(), asked), clock::now()) {
+        for action in self.core.apply(Event::Task(task.digest(), asked), clock::now()) {
             match action {
                 Action::Reply(reply) => answer = reply,
-                Action::Errand(_, errand) => (self.begin)(layer.clone(), Work::Errand(errand)),
+                Action::Errand(_, errand) => (self.begin)(task.clone(), Work::Errand(errand)),
                 other => self.carry_out(other),
             }
         }
@@ -208,118 +210,119 @@ impl FetchLoop {
     }
 
     /// The slot is given back unless the core has the origin read.
-    fn has_slot(&mut self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
-        let (event, mut wanted) = (TaskEvent::Slot { has_waited, stock: self.context.stock(&layer) }, None);
-        for action in self.core.apply(Event::Task(layer.digest(), event), clock::now()) {
+    fn has_slot(&mut self, task: Arc<StoredTask>, slot: Slot, has_waited: bool) {
+        let (event, mut wanted) = (TaskEvent::Slot { has_waited, stock: self.context.stock(&task) }, None);
+        for action in self.core.apply(Event::Task(task.digest(), event), clock::now()) {
             match action {
                 Action::ReadOrigin(_, pieces) => wanted = Some(pieces),
                 other => self.carry_out(other),
             }
         }
         if let Some(pieces) = wanted {
-            (self.begin)(layer, Work::Read { slot, pieces });
+            (self.begin)(task, Work::Read { slot, pieces });
         }
     }
 
-    fn add(&mut self, layer: &Arc<Layer>, interest: Interest) {
-        let task = layer.digest();
+    fn add(&mut self, task: &Arc<StoredTask>, interest: Interest) {
+        let task_id = task.digest();
         let is_done = match interest {
-            Interest::Engage { .. } => self.context.engaged.has(layer),
-            Interest::Another(..) | Interest::ReadAlone => !self.context.store.holds(layer),
+            Interest::Engage { .. } => self.context.engaged.has(task),
+            Interest::Another(..) | Interest::ReadAlone => !self.context.store.holds(task),
             _ => false,
         };
-        if is_done || self.know(layer).is_err() {
+        if is_done || self.know(task).is_err() {
             return;
         }
         match interest {
             Interest::Engage { background } => {
-                self.context.engaged.add(layer);
-                self.tell(task, TaskEvent::Engaged);
-                self.recount(layer, background);
+                self.context.engaged.add(task);
+                self.tell(task_id, TaskEvent::Engaged);
+                self.recount(task, background);
             }
-            Interest::Recount { background } => self.recount(layer, background),
+            Interest::Recount { background } => self.recount(task, background),
             Interest::Complete(lane, missing) => {
-                self.recount(layer, false);
-                self.tell(task, TaskEvent::Wanted(lane, missing));
+                self.recount(task, false);
+                self.tell(task_id, TaskEvent::Wanted(lane, missing));
             }
             Interest::Refetch(lost) => {
-                self.tell(task, TaskEvent::Absent(lost.clone()));
-                self.tell(task, TaskEvent::Wanted(Lane::Background, lost));
+                self.tell(task_id, TaskEvent::Absent(lost.clone()));
+                self.tell(task_id, TaskEvent::Wanted(Lane::Background, lost));
             }
-            Interest::Another(lane, pieces) => self.tell(task, TaskEvent::WantedByAnother(lane, pieces)),
-            Interest::ReadAlone => self.tell(task, TaskEvent::ReadAlone),
+            Interest::Another(lane, pieces) => self.tell(task_id, TaskEvent::WantedByAnother(lane, pieces)),
+            Interest::ReadAlone => self.tell(task_id, TaskEvent::ReadAlone),
         }
     }
 
     /// An earlier boot, or another task, may have promised more than the disk holds.
-    fn recount(&mut self, layer: &Layer, background: bool) {
-        let absent = (0..layer.chunk_count()).filter(|number| !self.context.counts_on(layer, *number));
-        self.tell(layer.digest(), TaskEvent::Absent(absent.collect()));
+    fn recount(&mut self, task: &StoredTask, background: bool) {
+        let absent = (0..task.chunk_count()).filter(|number| !self.context.counts_on(task, *number));
+        self.tell(task.digest(), TaskEvent::Absent(absent.collect()));
         if background {
-            let all = (0..layer.chunk_count()).collect();
-            self.tell(layer.digest(), TaskEvent::Wanted(Lane::Background, all));
+            let all = (0..task.chunk_count()).collect();
+            self.tell(task.digest(), TaskEvent::Wanted(Lane::Background, all));
         }
     }
 
     fn ensure_fetched(
         &mut self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         wanted: Wanted,
         reply: oneshot::Sender<Result<Brought, FetchError>>,
     ) {
-        if let Err(error) = self.know(layer) {
+        if let Err(error) = self.know(task) {
             return drop(reply.send(Err(error)));
         }
         let Wanted { mut pieces, kind, caller } = wanted;
-        pieces.retain(|number| !layer.has_data(*number));
+        pieces.retain(|number| !task.has_data(*number));
         if pieces.is_empty() {
             return drop(reply.send(Ok(Brought::default())));
         }
         self.last_reader += 1;
-        let (task, reader) = (layer.digest(), ReaderId(self.last_reader));
-        let waiter = Waiter { task, kind, brought: Brought::default(), reply, since: clock::now(), caller };
+        let (task_id, reader) = (task.digest(), ReaderId(self.last_reader));
+        let waiter =
+            Waiter { task: task_id, kind, brought: Brought::default(), reply, since: clock::now(), caller };
         self.waiters.insert(reader, waiter);
         let read = match kind {
             ReadKind::Pieces => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
             ReadKind::Stored(lane) => TaskEvent::Read { reader, lane, pieces },
             ReadKind::Download(lane) => TaskEvent::Download { reader, lane, pieces },
         };
-        self.note_reader(layer, kind);
-        self.order_if_ahead(layer, kind);
-        self.tell(task, read);
+        self.note_reader(task, kind);
+        self.order_if_ahead(task, kind);
+        self.tell(task_id, read);
     }
 
     /// Makes the core know this very entry of the store.
-    fn know(&mut self, layer: &Arc<Layer>) -> Result<(), FetchError> {
-        let task = layer.digest();
-        if self.is_current(layer) {
+    fn know(&mut self, task: &Arc<StoredTask>) -> Result<(), FetchError> {
+        let task_id = task.digest();
+        if self.is_current(task) {
             return Ok(());
         }
-        self.tell(task, TaskEvent::Evicted);
-        let chunks = layer.chunks().map_err(unreadable).inspect_err(|error| {
-            tracing::warn!(layer = %task, %error, "failed to start fetching a layer");
+        self.tell(task_id, TaskEvent::Evicted);
+        let chunks = task.chunks().map_err(unreadable).inspect_err(|error| {
+            tracing::warn!(layer = %task_id, %error, "failed to start fetching a layer");
         })?;
-        let shrinks_by = if layer.is_uncompressed() { LINK_COMPRESSION } else { 1 };
+        let shrinks_by = if task.is_uncompressed() { LINK_COMPRESSION } else { 1 };
         let frame_bytes = chunks.iter().map(|chunk| chunk.frame_bytes.div_ceil(shrinks_by)).collect();
-        let mut present = Bits::new(layer.chunk_count());
+        let mut present = Bits::new(task.chunk_count());
         (0..present.len())
-            .filter(|number| self.context.counts_on(layer, *number))
+            .filter(|number| self.context.counts_on(task, *number))
             .for_each(|number| present.set(number));
-        let layout = match (layer.has_spans(), layer.reference().is_seekable()) {
+        let layout = match (task.has_spans(), task.reference().is_seekable()) {
             (false, _) => Layout::Stream,
             (true, true) => Layout::Spans,
             (true, false) => Layout::Published,
         };
         if layout != Layout::Stream {
-            self.load_spans(layer);
+            self.load_spans(task);
         }
-        self.entries.insert(task, Entry { layer: layer.clone(), chunks, seekable: Seekable::default() });
-        self.tell(task, TaskEvent::Stored { frame_bytes, present, layout });
+        self.entries.insert(task_id, Entry { task: task.clone(), chunks, seekable: Seekable::default() });
+        self.tell(task_id, TaskEvent::Stored { frame_bytes, present, layout });
         Ok(())
     }
 
-    fn is_current(&self, layer: &Arc<Layer>) -> bool {
-        self.entries.get(&layer.digest()).is_some_and(|entry| Arc::ptr_eq(&entry.layer, layer))
+    fn is_current(&self, task: &Arc<StoredTask>) -> bool {
+        self.entries.get(&task.digest()).is_some_and(|entry| Arc::ptr_eq(&entry.task, task))
     }
 }
 

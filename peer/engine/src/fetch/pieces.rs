@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use d7y_peer_core::{Arrival, Bits, Event, LinkEvent, ParentId, TaskEvent};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::{Event as Said, Reservation};
 use d7y_types::PackId;
 
@@ -26,7 +26,7 @@ impl FetchLoop {
             }
             Said::Holding { pack, bits } => {
                 let Some(entry) = self.entry_of(pack) else { return };
-                LinkEvent::Holds(pack.layer, Bits::from_bytes(bits, entry.layer.chunk_count()))
+                LinkEvent::Holds(pack.layer, Bits::from_bytes(bits, entry.task.chunk_count()))
             }
             Said::Have { .. } => return,
             Said::Connections(count) => LinkEvent::Connections(count),
@@ -36,27 +36,33 @@ impl FetchLoop {
         self.feed(Event::Link(link, event));
     }
 
-    pub(super) fn settled(&mut self, from: Option<ParentId>, layer: &Layer, piece: u32, outcome: Settled) {
+    pub(super) fn settled(
+        &mut self,
+        from: Option<ParentId>,
+        task: &StoredTask,
+        piece: u32,
+        outcome: Settled,
+    ) {
         let (arrival, uncached) = match outcome {
             Settled::Rejected => (Arrival::Rejected, None),
             Settled::Uncached(data) => (Arrival::Uncached, Some(data)),
             // A seed may have kept its frame alone.
-            Settled::Kept if layer.has_spans() && !layer.has_data(piece) => (Arrival::Frame, None),
+            Settled::Kept if task.has_spans() && !task.has_data(piece) => (Arrival::Frame, None),
             Settled::Kept => (Arrival::Kept, None),
         };
         match arrival {
-            Arrival::Kept | Arrival::Frame if !layer.may_announce(piece) => {}
-            Arrival::Kept | Arrival::Frame => self.context.haves.announce(layer.pack(), piece),
+            Arrival::Kept | Arrival::Frame if !task.may_announce(piece) => {}
+            Arrival::Kept | Arrival::Frame => self.context.haves.announce(task.pack(), piece),
             Arrival::Uncached => {
                 let (metrics, cause) =
                     (&self.context.parts.metrics, "the store is full or cannot be written");
                 metrics.store_full.inc();
-                metrics.tally.note_obstacle(layer.digest(), cause.into(), false);
+                metrics.tally.note_obstacle(task.digest(), cause.into(), false);
             }
             Arrival::Rejected => {}
         }
         let mut refused = Vec::new();
-        for reader in self.core.readers_of(layer.digest(), piece) {
+        for reader in self.core.readers_of(task.digest(), piece) {
             let Some(waiter) = self.waiters.get_mut(reader) else { continue };
             waiter.brought.uncached.extend(uncached.clone().map(|data| (piece, data)));
             waiter.brought.last_from = match from {
@@ -67,7 +73,7 @@ impl FetchLoop {
                 refused.push(*reader);
             }
         }
-        self.tell(layer.digest(), TaskEvent::Arrived { piece, from, arrival });
+        self.tell(task.digest(), TaskEvent::Arrived { piece, from, arrival });
         if !refused.is_empty() {
             refused.iter().for_each(|reader| self.release(*reader));
             self.feed(Event::Left(refused));
@@ -75,7 +81,7 @@ impl FetchLoop {
     }
 
     fn entry_of(&self, pack: PackId) -> Option<&Entry> {
-        self.entries.get(&pack.layer).filter(|entry| entry.layer.pack() == pack)
+        self.entries.get(&pack.layer).filter(|entry| entry.task.pack() == pack)
     }
 
     /// Verifies and keeps a frame on the blocking pool; nobody sees it before.
@@ -90,21 +96,21 @@ impl FetchLoop {
         // One of another length is refused in its turn, and takes no memory until then.
         let frame = if frame.len() == chunk.frame_bytes as usize { frame } else { Bytes::new() };
         let source = if from.parent.seed { Source::seed } else { Source::node };
-        let (layer, context) = (entry.layer.clone(), self.context.clone());
+        let (task, context) = (entry.task.clone(), self.context.clone());
         let is_far = self.core.is_far(pack.layer, link);
         self.context.reads.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
             let (store, metrics) = (&context.store, &context.parts.metrics);
             let outcome =
-                pipeline::keep(&chunk, &frame, |data| store.keep_from_peer(&layer, number, &frame, data));
+                pipeline::keep(&chunk, &frame, |data| store.keep_from_peer(&task, number, &frame, data));
             drop((frame, reservation));
             match outcome {
                 Settled::Rejected => metrics.rejected(source),
                 _ => {
-                    metrics.received_chunk(layer.digest(), source, wire_bytes);
+                    metrics.received_chunk(task.digest(), source, wire_bytes);
                     metrics.cross_zone_bytes.inc_by(if is_far { wire_bytes } else { 0 });
                 }
             }
-            context.fetcher.settled(Some(link), layer, number, outcome);
+            context.fetcher.settled(Some(link), task, number, outcome);
         });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use d7y_image::{Chunk, Spans};
 use d7y_origin::BlobPart;
 use d7y_peer_core::{SpanRead, TaskEvent};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{FailureCode, Lane, OpenFailure, TaskId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -26,16 +26,16 @@ pub(super) struct Seekable {
 }
 
 impl FetchLoop {
-    pub(super) fn load_spans(&self, layer: &Arc<Layer>) {
-        let (layer, commands) = (layer.clone(), self.context.fetcher.commands().clone());
-        self.context.reads.workers.take(true, move || match layer.spans() {
+    pub(super) fn load_spans(&self, task: &Arc<StoredTask>) {
+        let (task, commands) = (task.clone(), self.context.fetcher.commands().clone());
+        self.context.reads.workers.take(true, move || match task.spans() {
             Ok(mut table) => {
-                let trace = layer.published_trace();
+                let trace = task.published_trace();
                 let has_trace = trace.is_recorded() || !table.prefetch.is_empty();
                 let prefetch = has_trace.then(|| [trace.chunks, std::mem::take(&mut table.prefetch)].concat());
-                drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table { table, prefetch })));
+                drop(commands.blocking_send(Command::Spans(task, SpanCommand::Table { table, prefetch })));
             }
-            Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to load the table that maps the layer's chunks to registry byte ranges; its chunks can come only from other peers"),
+            Err(error) => tracing::warn!(layer = %task.digest(), error = chain(&error), "failed to load the table that maps the layer's chunks to registry byte ranges; its chunks can come only from other peers"),
         });
     }
 
@@ -85,11 +85,11 @@ impl FetchLoop {
         let Some(table) = entry.seekable.table.clone() else { return };
         let (offset, bytes) = (read.span.range.offset, read.span.range.length);
         tracing::debug!(layer = %read.task, lane = ?read.lane, offset, bytes, "reading a range of a layer from the origin");
-        let (layer, chunks, context) = (entry.layer.clone(), entry.chunks.clone(), self.context.clone());
-        let reply = Reply { layer, chunks, table, context: context.clone() };
+        let (task, chunks, context) = (entry.task.clone(), entry.chunks.clone(), self.context.clone());
+        let reply = Reply { task, chunks, table, context: context.clone() };
         self.span_reads.spawn(async move {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
-            match context.reads.read_anywhere(reply.layer.reference(), blob, read.span.range).await {
+            match context.reads.read_anywhere(reply.task.reference(), blob, read.span.range).await {
                 Ok(BlobPart { bytes, is_from_storage }) => {
                     read.is_from_storage = is_from_storage;
                     reply.settle(read, bytes, &context.reads.workers);
@@ -105,7 +105,7 @@ impl FetchLoop {
 
 /// The way of an origin's answer into the store.
 struct Reply {
-    layer: Arc<Layer>,
+    task: Arc<StoredTask>,
     chunks: Arc<[Chunk]>,
     table: Arc<Spans>,
     context: Arc<FetchContext>,
@@ -163,13 +163,13 @@ impl Reply {
     }
 
     fn end(self, failed: Vec<u32>, read: SpanRead, outcome: Result<(), OpenFailure>) {
-        let ended = Command::Spans(self.layer, SpanCommand::Ended { read, failed, outcome });
+        let ended = Command::Spans(self.task, SpanCommand::Ended { read, failed, outcome });
         let _ = self.context.fetcher.commands().blocking_send(ended);
     }
 
     /// False for bytes that are not the chunk's.
     fn settle_chunk(&self, number: u32, frame: &[u8]) -> bool {
-        let (layer, FetchContext { parts, store, fetcher, .. }) = (&self.layer, &*self.context);
+        let (layer, FetchContext { parts, store, fetcher, .. }) = (&self.task, &*self.context);
         let keep = |data: &[u8]| store.keep(layer, number, frame, data);
         let outcome = pipeline::keep(&self.chunks[number as usize], frame, keep);
         if matches!(outcome, Settled::Rejected) {

@@ -58,14 +58,14 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     let after = store.commit(1);
     let (reply, mut answer) = oneshot::channel();
     fetch_loop.apply(Command::EnsureFetched {
-        layer: after.clone(),
+        task: after.clone(),
         wanted: Wanted { pieces: vec![0], kind: ReadKind::Pieces, caller: None },
         reply,
     });
 
-    let settled = |layer: &Arc<Layer>| Command::Settled {
+    let settled = |task: &Arc<StoredTask>| Command::Settled {
         from: None,
-        layer: layer.clone(),
+        task: task.clone(),
         number: 0,
         outcome: Settled::Kept,
     };
@@ -82,18 +82,18 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
 #[test]
 fn who_wants_a_task_on_the_disk_is_answered_when_the_disk_refuses() {
     let store = TestStore::new();
-    let (mut fetch_loop, layer) = (fetch_loop(&store), store.commit(1));
+    let (mut fetch_loop, task) = (fetch_loop(&store), store.commit(1));
     let mut answers = [ReadKind::Stored(Lane::Preheat), ReadKind::Pieces].map(|kind| {
         let ((reply, answer), pieces) = (oneshot::channel(), vec![0, 1]);
         let wanted = Wanted { pieces, kind, caller: None };
-        fetch_loop.apply(Command::EnsureFetched { layer: layer.clone(), wanted, reply });
+        fetch_loop.apply(Command::EnsureFetched { task: task.clone(), wanted, reply });
         answer
     });
     let outcome = Settled::Uncached("data".into());
-    fetch_loop.apply(Command::Settled { from: None, layer: layer.clone(), number: 0, outcome });
+    fetch_loop.apply(Command::Settled { from: None, task: task.clone(), number: 0, outcome });
     assert_eq!(answers[0].try_recv().unwrap().unwrap().uncached.len(), 1);
     assert!(answers[1].try_recv().is_err(), "a container takes its bytes from memory");
-    assert_eq!(fetch_loop.core.readers_of(layer.digest(), 1).len(), 1);
+    assert_eq!(fetch_loop.core.readers_of(task.digest(), 1).len(), 1);
 }
 
 /// For up to two seconds after a layer had become whole nobody was asked for what its disk lost.
@@ -101,19 +101,14 @@ fn who_wants_a_task_on_the_disk_is_answered_when_the_disk_refuses() {
 async fn who_lets_go_of_a_layer_is_told_of_its_parents_again() {
     let store = TestStore::new();
     let mut fetch_loop = fetch_loop(&store);
-    let layer = store.commit(1);
-    fetch_loop.apply(Command::Add(layer.clone(), Interest::Engage { background: false }));
+    let task = store.commit(1);
+    fetch_loop.apply(Command::Add(task.clone(), Interest::Engage { background: false }));
     fetch_loop.carry_out(Action::TakeStock);
-    assert!(fetch_loop.context.engaged.has(&layer), "it is not whole");
-    for number in 0..layer.chunk_count() {
-        store.keep(&layer, number);
-        fetch_loop.apply(Command::Settled {
-            from: None,
-            layer: layer.clone(),
-            number,
-            outcome: Settled::Kept,
-        });
+    assert!(fetch_loop.context.engaged.has(&task), "it is not whole");
+    for number in 0..task.chunk_count() {
+        store.keep(&task, number);
+        fetch_loop.apply(Command::Settled { from: None, task: task.clone(), number, outcome: Settled::Kept });
     }
     fetch_loop.carry_out(Action::TakeStock);
-    assert!(fetch_loop.entries.is_empty() && !fetch_loop.context.engaged.has(&layer));
+    assert!(fetch_loop.entries.is_empty() && !fetch_loop.context.engaged.has(&task));
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, REUSE_CONNECTION_BYTES, SILENT_PARENT};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, Silence, TaskEvent};
-use d7y_store::{Layer, Staging};
+use d7y_store::{Staging, StoredTask};
 use d7y_transfer::{AccessKey, Grant, Open, OpenPool, OpenStream, Opened};
 use d7y_types::{Content, FailureCode, Moment, Sha256Digest, TaskId};
 use parking_lot::Mutex;
@@ -94,7 +94,7 @@ impl Upstream {
         content: &Content,
         Terms { key, grant }: Terms,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, NotReceived> {
+    ) -> Result<Arc<StoredTask>, NotReceived> {
         let source = if parent.seed { Source::seed } else { Source::node };
         let stage = || Staged::begin(&self.reads, content, reporter, source);
         // Of a file some pieces may be here.
@@ -171,9 +171,9 @@ impl Upstream {
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
-    async fn note_free(&self, ready: &Arc<Layer>, signed: Bytes) {
-        let layer = ready.clone();
-        let is_same = tokio::task::spawn_blocking(move || layer.has_index(&signed));
+    async fn note_free(&self, ready: &Arc<StoredTask>, signed: Bytes) {
+        let task = ready.clone();
+        let is_same = tokio::task::spawn_blocking(move || task.has_index(&signed));
         if is_same.await.unwrap_or(false) {
             self.access.mark_public(ready).await;
         }
@@ -306,7 +306,7 @@ impl Upstream {
         content: &Content,
         staging: Arc<Staging>,
         signed: Bytes,
-    ) -> Result<Arc<Layer>, Refusal> {
+    ) -> Result<Arc<StoredTask>, Refusal> {
         let room = self.downloader.decoding().room_for(&signed).await;
         let (reads, asked, received) = (self.reads.clone(), content.clone(), signed.clone());
         let commit = move || {

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::sync::Arc;
 
-use d7y_store::{Layer, StoreError};
+use d7y_store::{StoreError, StoredTask};
 use d7y_types::{Content, FileRef};
 
 use super::Opener;
@@ -49,8 +49,8 @@ impl Opener {
         file: &FileRef,
         from: &File,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
-        let task = match self.store.layer(file.task()) {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
+        let task = match self.store.task(file.task()) {
             Some(known) if is_sound(&known) => known,
             known => {
                 known.map(|known| self.store.drop_damaged(&known)).transpose().map_err(internal)?;
@@ -79,7 +79,7 @@ impl Opener {
 
     /// Resumes the checks that a restart of this seed has interrupted.
     pub(super) fn verify_stored_replicas(self: &Arc<Self>) {
-        let layers = self.store.layers();
+        let layers = self.store.tasks();
         let replicas = layers.iter().filter(|task| self.parts.config.seed && !task.reference().has_origin());
         for replica in replicas.filter(|replica| replica.proven_at(PINNED).is_none()) {
             self.verify_replica(replica);
@@ -88,7 +88,7 @@ impl Opener {
 
     /// Hashes a seed's copy of an import once it is whole, and pins it, because no origin has the file. It drops a copy with another digest:
     /// any member may sign the index of an import, and a wrong copy on a seed would fail every export.
-    pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
+    pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<StoredTask>) {
         let (mut arrivals, replica) = (self.downloader.arrivals(replica.pack()), Arc::downgrade(replica));
         let (store, timeout) = (self.store.clone(), self.parts.config.origin_fallback_after);
         let verify = async move {
@@ -114,6 +114,6 @@ impl Opener {
 }
 
 /// A copy that is here may be another peer's word, or have been changed by the disk.
-fn is_sound(task: &Layer) -> bool {
+fn is_sound(task: &StoredTask) -> bool {
     task.readable().is_full() && digest_of(task).is_ok_and(|found| task.reference().accepts(found))
 }

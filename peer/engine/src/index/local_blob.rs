@@ -33,7 +33,7 @@ impl Opener {
         blob.rewind().map_err(internal)?;
         let parts = ReaderStream::with_capacity(tokio::fs::File::from_std(blob), PART_BYTES);
         let blob = Stream::local(parts.boxed(), layer.size);
-        if let Some(known) = self.store.layer(task) {
+        if let Some(known) = self.store.task(task) {
             self.downloader.engage(&known).await;
             return self.origin_reads.fill_from_copy(&known, layer, self.downloader.fetcher(), blob).await;
         }

@@ -27,7 +27,7 @@ use d7y_origin::FileAccess;
 use d7y_peer_core::policy::REUSE_CONNECTION_FOR;
 use d7y_peer_core::{Headway, Kind, Signs, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
-use d7y_store::{Layer, Store};
+use d7y_store::{Store, StoredTask};
 use d7y_transfer::OpenPool;
 use d7y_types::{Content, FailureCode, Sha256Digest, TaskId};
 
@@ -96,7 +96,7 @@ impl Opener {
     }
 
     /// Opens a layer for this node's snapshotter, and waits for its index.
-    pub async fn open_layer(self: &Arc<Self>, layer: &Content) -> Result<Arc<Layer>, OpenFailure> {
+    pub async fn open_layer(self: &Arc<Self>, layer: &Content) -> Result<Arc<StoredTask>, OpenFailure> {
         loop {
             match self.open(layer, Asker::Local).await?.ready().await {
                 Ok(ready) if layer.accepts(ready.content_digest()) => return Ok(ready),
@@ -224,9 +224,10 @@ impl Opener {
     async fn lead(self: Arc<Self>, content: Content, reporter: Reporter) {
         let (began, task) = (Instant::now(), content.task());
         // Another opening may have ended since the store was asked.
-        let fits =
-            |known: &Arc<Layer>| is_as_named(known, &content) && self.access.is_at_registry(known, &content);
-        if let Some(known) = self.store.layer(task).filter(fits) {
+        let fits = |known: &Arc<StoredTask>| {
+            is_as_named(known, &content) && self.access.is_at_registry(known, &content)
+        };
+        if let Some(known) = self.store.task(task).filter(fits) {
             return self.openings.end(task, &reporter, Outcome::Ready(known));
         }
         // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
@@ -369,7 +370,7 @@ impl Opener {
         let (this, mut seen) = (self.clone(), (0, 0));
         Box::new(move || {
             let running = this.openings.running(task);
-            let fetched = this.store.layer(task).map_or(0, |task| task.progress());
+            let fetched = this.store.task(task).map_or(0, |task| task.progress());
             let now = running.map_or((0, fetched), |progress| {
                 let progress = progress.borrow();
                 (progress.signs, progress.staged_chunks)
@@ -380,6 +381,6 @@ impl Opener {
 }
 
 /// True when a task that is here has the kind and the digest that this name for it claims.
-fn is_as_named(known: &Layer, content: &Content) -> bool {
+fn is_as_named(known: &StoredTask, content: &Content) -> bool {
     content.accepts(known.content_digest()) && content.is_of_kind(known.reference())
 }

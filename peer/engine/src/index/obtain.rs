@@ -6,7 +6,7 @@ use d7y_origin::TreeProtocol;
 use d7y_peer_core::policy::{INTAKE_EVERY, STOCK_EVERY};
 use d7y_peer_core::{Headway, Kind, Order, Parent, ReadTerms, Refusal};
 use d7y_proto::scheduler::inventory::State;
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -26,7 +26,7 @@ impl Opener {
         self: &Arc<Self>,
         content: &Content,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let mut kind = self.kind_of(content);
         // The lease of an inherited layer covers its blob, which the seed would fail to read too.
         if is_local(content) || matches!(kind, Kind::InheritedBlob { .. }) {
@@ -148,7 +148,7 @@ impl Opener {
         content: &Content,
         reporter: &Reporter,
         orders: &mut mpsc::Receiver<Order>,
-    ) -> Result<Arc<Layer>, Refusal> {
+    ) -> Result<Arc<StoredTask>, Refusal> {
         let received = tokio::select! {
             received = self.receive_with_rights(parent, content, reporter) => received,
             // While a parent is asked there is no other order than to leave it.
@@ -170,7 +170,7 @@ impl Opener {
         parent: &Parent,
         content: &Content,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, Refusal> {
+    ) -> Result<Arc<StoredTask>, Refusal> {
         let mut terms = Terms { key: self.access.known_key(content), grant: None };
         loop {
             match self.upstream.receive(parent, content, terms.clone(), reporter).await {
@@ -212,7 +212,7 @@ impl Opener {
         content: &Content,
         reporter: &Reporter,
         ReadTerms { replies, replies_after_bad, is_shared, is_repeated, .. }: ReadTerms,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         // Before the slot: whoever waits for one has taken the lease all the same.
         // Who only makes a table for himself leaves it where it is.
         if !(is_shared && content.is_seekable()) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_peer_core::policy::{COPIED_PART, PREHEATED_BLOB_PART, SHARED_FROM_BYTES, SHARED_PART};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, LayerRef};
 
 use super::Opener;
@@ -47,7 +47,7 @@ impl Opener {
         self: &Arc<Self>,
         content: &Content,
         reporter: &Reporter,
-    ) -> Option<Arc<Layer>> {
+    ) -> Option<Arc<StoredTask>> {
         let Content::Layer(layer) = content else { return None };
         let is_preheated = self.upstream.built_from_blobs.has(layer.task())
             && layer.size <= self.store.usage().limit_bytes / PREHEATED_BLOB_PART;
@@ -74,7 +74,7 @@ impl Opener {
             let error = failure.message;
             tracing::warn!(layer = %layer.digest, error, "cannot use the layer's blob from peers; downloading it from the registry");
             if failure.code == FailureCode::BadReply {
-                stored::discard(&self.store, self.store.layer(blob.task())).await;
+                stored::discard(&self.store, self.store.task(blob.task())).await;
             }
             None
         };
@@ -112,6 +112,6 @@ impl Opener {
         if let Some(progress) = self.openings.running(blob.task()) {
             let _ = tokio::time::timeout(WORKING_EVERY, progress::outcome(progress)).await;
         }
-        self.access.was_anonymous(blob) && self.store.layer(blob.task()).is_some_and(|blob| blob.is_public())
+        self.access.was_anonymous(blob) && self.store.task(blob.task()).is_some_and(|blob| blob.is_public())
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_peer_core::policy::COLD_REQUESTS;
 use d7y_peer_core::{ColdRanges, ColdUpload, DiskWaits, ReadRuns};
-use d7y_store::{FrameLocation, Layer};
+use d7y_store::{FrameLocation, StoredTask};
 use d7y_types::{ByteRange, Content, PackId};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
@@ -58,12 +58,12 @@ impl ColdReads {
     /// The bytes of a stored frame, or `None` if the page cache has them. Blocks.
     pub fn read(
         self: &Arc<Self>,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         number: u32,
         frame: &FrameLocation,
     ) -> io::Result<Option<Bytes>> {
-        if let Some(bytes) = self.take(layer, number, frame) {
-            self.request_after(layer, number);
+        if let Some(bytes) = self.take(task, number, frame) {
+            self.request_after(task, number);
             return Ok(Some(bytes));
         }
         let length = u64::from(frame.length);
@@ -73,9 +73,9 @@ impl ColdReads {
         }
         // Ranges after scattered pieces would take the memory, expire unused, and never be requested again.
         let is_in_order =
-            self.state.lock().order.is_in_order(layer.digest(), ByteRange::new(frame.offset, length));
-        if is_in_order || layer.content_bytes() <= self.reads.store.disk_state().ahead_bytes {
-            self.request_after(layer, number);
+            self.state.lock().order.is_in_order(task.digest(), ByteRange::new(frame.offset, length));
+        if is_in_order || task.content_bytes() <= self.reads.store.disk_state().ahead_bytes {
+            self.request_after(task, number);
         }
         let mut buffer = Buffer::new(length as usize);
         self.state.lock().waits.begin_read(clock::now());
@@ -85,61 +85,61 @@ impl ColdReads {
     }
 
     /// The copy of a piece that was requested from the origin, once it has arrived.
-    fn take(&self, layer: &Layer, number: u32, frame: &FrameLocation) -> Option<Bytes> {
+    fn take(&self, task: &StoredTask, number: u32, frame: &FrameLocation) -> Option<Bytes> {
         let mut state = self.state.lock();
-        while let Some(until) = state.ranges.wait(layer.pack(), number, || frame.is_cached(), clock::now()) {
+        while let Some(until) = state.ranges.wait(task.pack(), number, || frame.is_cached(), clock::now()) {
             self.settled.wait_for(&mut state, until.since(clock::now()));
         }
-        let piece = layer.send_copy(number)?;
+        let piece = task.send_copy(number)?;
         state.waits.note_spared(clock::now());
         Some(piece.slice_ref(piece.get(..frame.length as usize)?))
     }
 
     /// Requests the ranges after a piece, as far as memory allows.
-    fn request_after(self: &Arc<Self>, layer: &Arc<Layer>, number: u32) {
+    fn request_after(self: &Arc<Self>, task: &Arc<StoredTask>, number: u32) {
         let Some(disk_bytes_per_second) = self.state.lock().waits.holding_up(clock::now()) else { return };
-        let (Some(reader), Ok(chunks)) = (self.reader_of(layer), layer.chunks()) else { return };
+        let (Some(reader), Ok(chunks)) = (self.reader_of(task), task.chunks()) else { return };
         let (disk, mut state) = (self.reads.store.disk_state(), self.state.lock());
         let upload = ColdUpload {
-            file: layer.pack(),
+            file: task.pack(),
             number,
-            piece_count: layer.chunk_count(),
+            piece_count: task.chunk_count(),
             piece_bytes: chunks[0].bytes(),
             disk_bytes_per_second,
             buffer_bytes: disk.limit_bytes,
             room_bytes: disk.room_for_copies,
         };
         // A piece that is not stored needs its second read for the refill.
-        let may_read = |piece| !self.reads.second_reads.has(layer, piece) && layer.readable().get(piece);
+        let may_read = |piece| !self.reads.second_reads.has(task, piece) && task.readable().get(piece);
         while let Some(pieces) = state.ranges.begin(&upload, may_read, clock::now()) {
-            self.reads.second_reads.note(layer, pieces.clone());
-            let fetch = self.clone().fetch(reader.clone(), layer.clone(), pieces);
+            self.reads.second_reads.note(task, pieces.clone());
+            let fetch = self.clone().fetch(reader.clone(), task.clone(), pieces);
             self.parts.tasks.background("read a cold range", fetch);
         }
     }
 
-    fn reader_of(&self, layer: &Layer) -> Option<PieceReader> {
+    fn reader_of(&self, task: &StoredTask) -> Option<PieceReader> {
         // With several seeds, each would cost the origin a copy.
-        let is_owner = || self.parts.seeds.is_owner(self.parts.identity.name(), layer.digest());
-        (self.reads.may_read_twice(layer.reference()) && is_owner()).then_some(())?;
-        let name = self.reads.names.of(layer.reference()).into_iter().find(|name| name.refusal.is_none())?;
+        let is_owner = || self.parts.seeds.is_owner(self.parts.identity.name(), task.digest());
+        (self.reads.may_read_twice(task.reference()) && is_owner()).then_some(())?;
+        let name = self.reads.names.of(task.reference()).into_iter().find(|name| name.refusal.is_none())?;
         let Content::File(file) = &name.content else { return None };
         let asker = if name.is_hearsay { Asker::Peer } else { Asker::Local };
         self.reads.named_by(asker).piece_reader(file, &name.access)
     }
 
-    async fn fetch(self: Arc<Self>, reader: PieceReader, layer: Arc<Layer>, pieces: Range<u32>) {
+    async fn fetch(self: Arc<Self>, reader: PieceReader, task: Arc<StoredTask>, pieces: Range<u32>) {
         let _turn = self.requests.acquire().await;
-        let read = Box::pin(reader.read_verified(&layer, pieces.clone())).await.inspect_err(|error| {
-            tracing::info!(task = %layer.digest(), %error, "failed to read a range from the origin; uploading it from the slow disk");
+        let read = Box::pin(reader.read_verified(&task, pieces.clone())).await.inspect_err(|error| {
+            tracing::info!(task = %task.digest(), %error, "failed to read a range from the origin; uploading it from the slow disk");
         });
         for (number, piece) in pieces.clone().zip(read.iter().flatten()) {
             self.reads.metrics.cold_origin_bytes.inc_by(piece.len() as u64);
-            layer.add_copy(number, piece);
+            task.add_copy(number, piece);
         }
-        if !self.state.lock().ranges.end(layer.pack(), &pieces, read.is_err(), clock::now()) {
+        if !self.state.lock().ranges.end(task.pack(), &pieces, read.is_err(), clock::now()) {
             // Copies that wait for an upload would keep others out of the buffer.
-            pieces.for_each(|number| drop(layer.send_copy(number)));
+            pieces.for_each(|number| drop(task.send_copy(number)));
         }
         self.settled.notify_all();
     }

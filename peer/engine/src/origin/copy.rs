@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d7y_store::{Layer, Staging};
+use d7y_store::{Staging, StoredTask};
 use d7y_types::FileRef;
 
 use super::body::Stream;
@@ -22,7 +22,7 @@ impl OriginReads {
         copy: Stream,
         is_verified: Arc<AtomicBool>,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let staging = stage(&self.store, &file.clone().into()).await?;
         // A wait for room in the write buffer would hold up the layer's builder.
         self.store.stage_uncached(&staging);

@@ -10,7 +10,7 @@ use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, LayerIndex, MAX_CHUNK_BYTES};
 use d7y_origin::{FileAccess, RangeUse, RangedBlob, Snapshot, is_resumable};
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Layer, MAX_SEGMENT_FILE_BYTES, Shortage, Staging, StoreError};
+use d7y_store::{MAX_SEGMENT_FILE_BYTES, Shortage, Staging, StoreError, StoredTask};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
 
 use crate::failure::{self, OpenFailure, internal, unavailable};
@@ -43,7 +43,7 @@ impl OriginReads {
         access: &FileAccess,
         reporter: &Reporter,
         replies: u32,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let (content, names) = (Content::from(file.clone()), &self.names);
         if !is_guarded(&content) {
             return self.resume_file(file, access, reporter, replies).await;
@@ -78,7 +78,7 @@ impl OriginReads {
         access: &FileAccess,
         reporter: &Reporter,
         replies: u32,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         if !file.has_origin() {
             return Err(failure::not_held());
         }
@@ -150,7 +150,7 @@ impl OriginReads {
         file: &FileRef,
         from: &File,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         if file.version.bytes > Some(self.store.usage().limit_bytes) {
             return Err(kept_not(StoreError::Full(Shortage::Limit)));
         }
@@ -168,7 +168,7 @@ impl OriginReads {
         file: &FileRef,
         from: &File,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let changed = || {
             let problem =
                 "the file has changed during the import; import it again when no process is writing to it";
@@ -291,7 +291,11 @@ impl OriginReads {
     }
 
     /// Nothing when the content is not what was asked for.
-    pub(super) fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
+    pub(super) fn finish(
+        &self,
+        pieces: FileRead,
+        file: &FileRef,
+    ) -> Result<Option<Arc<StoredTask>>, OpenFailure> {
         let FileRead { staging, hash, bytes, .. } = pieces;
         let Some(digest) = hash.map(FileDigest::finish).or(file.digest) else { return Ok(None) };
         if file.digest.is_some_and(|wanted| wanted != digest) {

@@ -3,7 +3,7 @@
 
 use d7y_image::{LayerIndex, Samples};
 use d7y_origin::{FileAccess, Origin, OriginError};
-use d7y_store::{Layer, StoreError};
+use d7y_store::{StoreError, StoredTask};
 use d7y_transfer::AccessKey;
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef, LayerRef};
 use futures_util::future::try_join_all;
@@ -128,14 +128,14 @@ pub async fn at_origin(
 }
 
 /// Nothing of a seekable layer, and of an index from before 2026-12-19.
-pub fn in_index(layer: &Layer, kind: KeyKind) -> Result<Option<AccessKey>, StoreError> {
-    let hashes: Vec<_> = match layer.reference().is_verbatim() {
+pub fn in_index(task: &StoredTask, kind: KeyKind) -> Result<Option<AccessKey>, StoreError> {
+    let hashes: Vec<_> = match task.reference().is_verbatim() {
         true => {
-            let chunks = layer.chunks()?;
-            let numbers = key_numbers(layer.reference().bytes().unwrap_or_default(), chunks.len() as u64);
+            let chunks = task.chunks()?;
+            let numbers = key_numbers(task.reference().bytes().unwrap_or_default(), chunks.len() as u64);
             numbers.into_iter().map(|number| chunks[number as usize].hash).collect()
         }
-        false => LayerIndex::samples_in(&layer.shared_index()?).key_hashes(),
+        false => LayerIndex::samples_in(&task.shared_index()?).key_hashes(),
     };
     let first = if kind == KeyKind::End { hashes.len().saturating_sub(1) } else { 0 };
     Ok(key_from(&hashes[first..]))

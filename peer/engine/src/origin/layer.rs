@@ -12,7 +12,7 @@ use d7y_memory::Reserved;
 use d7y_origin::{Origin, RangedBlob};
 use d7y_peer_core::Reread;
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Layer, Scratch};
+use d7y_store::{Scratch, StoredTask};
 use d7y_types::{ByteRange, FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
@@ -47,7 +47,7 @@ impl OriginReads {
         layer: &LayerRef,
         reporter: &Reporter,
         replies: u32,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let (mut reply, mut wrong_digests) = (1, 0);
         loop {
             // What the origin itself found to be bad it has asked for again by now.
@@ -88,7 +88,7 @@ impl OriginReads {
         layer: &LayerRef,
         reporter: &Reporter,
         copy: Stream,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let built = self.read_reply(layer, reporter, Box::pin(async { Ok(copy) })).await?;
         built.map_err(|error| failure::of_build(&error))
     }
@@ -96,7 +96,7 @@ impl OriginReads {
     /// Stores the missing chunks of a layer from a copy of its blob.
     pub async fn fill_from_copy(
         &self,
-        layer: &Arc<Layer>,
+        layer: &Arc<StoredTask>,
         name: &LayerRef,
         fetcher: &Fetcher,
         copy: Stream,
@@ -114,7 +114,7 @@ impl OriginReads {
         layer: &LayerRef,
         reporter: &Reporter,
         opening: BoxFuture<'_, Result<Stream, OpenFailure>>,
-    ) -> Built<Arc<Layer>> {
+    ) -> Built<Arc<StoredTask>> {
         let staging = stage(&self.store, &layer.into()).await?;
         reporter.staging(&staging);
         let (this, reference, reports) = (self.clone(), layer.clone(), reporter.clone());
@@ -141,7 +141,7 @@ impl OriginReads {
 
     pub(super) async fn read_layer_again(
         &self,
-        layer: &Arc<Layer>,
+        layer: &Arc<StoredTask>,
         name: &LayerRef,
         fetcher: &Fetcher,
         Reread { wanted, needed }: Reread,
@@ -220,17 +220,17 @@ impl OriginReads {
     /// A sink for the missing ones of these chunks, if there are any.
     fn missing_sink(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         fetcher: &Fetcher,
         mut chunks: Range<u32>,
     ) -> Result<Option<MissingSink>, OpenFailure> {
-        let Some(last) = chunks.rfind(|number| !self.store.has_piece(layer, *number)) else {
+        let Some(last) = chunks.rfind(|number| !self.store.has_piece(task, *number)) else {
             return Ok(None);
         };
         Ok(Some(MissingSink {
             last,
-            layer: layer.clone(),
-            chunks: layer.chunks().map_err(internal)?,
+            task: task.clone(),
+            chunks: task.chunks().map_err(internal)?,
             store: self.store.clone(),
             fetcher: fetcher.clone(),
             is_part: false,
@@ -316,9 +316,9 @@ impl BuildMemory for LayerMemory {
 }
 
 /// From where the layer is read for this chunk, if that is not its beginning.
-async fn checkpoint_before(layer: &Arc<Layer>, chunk: u32) -> Result<Option<Checkpoint>, OpenFailure> {
-    let layer = layer.clone();
-    on_disk(move || layer.signed_index().map(|it| LayerIndex::checkpoints_in(&it).before(chunk).cloned()))
+async fn checkpoint_before(task: &Arc<StoredTask>, chunk: u32) -> Result<Option<Checkpoint>, OpenFailure> {
+    let task = task.clone();
+    on_disk(move || task.signed_index().map(|it| LayerIndex::checkpoints_in(&it).before(chunk).cloned()))
         .await
 }
 

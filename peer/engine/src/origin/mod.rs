@@ -36,7 +36,7 @@ use bytes::Bytes;
 use d7y_image::LayerIndex;
 use d7y_origin::Origin;
 use d7y_peer_core::Reread;
-use d7y_store::{Layer, Staging, Store, StoreError};
+use d7y_store::{Staging, Store, StoreError, StoredTask};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
@@ -125,7 +125,7 @@ impl OriginReads {
         name: &Name,
         reporter: &Reporter,
         replies: u32,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         match &name.content {
             Content::Layer(layer) if layer.format.is_seekable() => {
                 self.read_seekable(layer, reporter, replies).await
@@ -139,7 +139,7 @@ impl OriginReads {
     }
 
     /// Signs an index that this peer has built, and stores it with the staged pieces. Blocks.
-    fn sign_and_commit(&self, staging: &Staging, index: &LayerIndex) -> Result<Arc<Layer>, OpenFailure> {
+    fn sign_and_commit(&self, staging: &Staging, index: &LayerIndex) -> Result<Arc<StoredTask>, OpenFailure> {
         let signed = self.trust.sign_index(index).map_err(internal)?;
         self.store.commit(staging, index, &signed).map_err(internal)
     }
@@ -166,7 +166,7 @@ impl OriginReads {
     /// True when another registry proves that it has this content, by showing two parts of it. False when no part is known to ask for.
     pub async fn look_at(
         &self,
-        known: &Arc<Layer>,
+        known: &Arc<StoredTask>,
         there: &Content,
         choice: u64,
     ) -> Result<bool, OpenFailure> {
@@ -224,7 +224,7 @@ impl OriginReads {
     /// these chunks as soon as can be, then the others and what is missing before them.
     pub async fn read_again(
         &self,
-        task: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         name: &Name,
         fetcher: &Fetcher,
         pieces: Reread,
@@ -237,12 +237,12 @@ impl OriginReads {
     }
 }
 
-fn samples(layer: &Layer, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
-    Ok(LayerIndex::samples_in(&layer.signed_index()?).choose(choice))
+fn samples(task: &StoredTask, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
+    Ok(LayerIndex::samples_in(&task.signed_index()?).choose(choice))
 }
 
 /// A piece of a file, and the last one.
-fn pieces(file: &Layer, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
+fn pieces(file: &StoredTask, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
     let chunks = file.chunks()?;
     let chosen = choice.checked_rem(chunks.len() as u64).and_then(|number| chunks.get(number as usize));
     let parts = chosen.into_iter().chain(chunks.last());

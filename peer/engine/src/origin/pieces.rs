@@ -6,7 +6,7 @@ use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
 use d7y_memory::Reserved;
 use d7y_origin::{FileAccess, FileParts, OriginError, is_resumable};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef};
 
 use super::OriginReads;
@@ -74,7 +74,11 @@ impl PieceReader {
     }
 
     /// The same for a file whose index is known. The pieces are counted, and verified against it.
-    pub async fn read_verified(&self, file: &Layer, numbers: Range<u32>) -> Result<Vec<Bytes>, PieceError> {
+    pub async fn read_verified(
+        &self,
+        file: &StoredTask,
+        numbers: Range<u32>,
+    ) -> Result<Vec<Bytes>, PieceError> {
         let chunks = file.chunks().map_err(internal)?;
         let layout = layout_of(file, &chunks);
         let pieces = self.read(layout, numbers.clone()).await?;
@@ -86,7 +90,7 @@ impl PieceReader {
     }
 }
 
-pub(super) fn layout_of(file: &Layer, chunks: &[Chunk]) -> Layout {
+pub(super) fn layout_of(file: &StoredTask, chunks: &[Chunk]) -> Layout {
     Layout { file_bytes: file.content_bytes(), piece_bytes: chunks[0].bytes() }
 }
 

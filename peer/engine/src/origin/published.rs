@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_image::{LayerIndex, MAX_INDEX_BYTES};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{FailureCode, LayerRef};
 
 use crate::failure::{self, OpenFailure};
@@ -13,7 +13,10 @@ use crate::stored::on_disk;
 
 impl OriginReads {
     /// Returns `None` if there is no trusted index, so that the layer is read in full.
-    pub(super) async fn read_published(&self, layer: &LayerRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
+    pub(super) async fn read_published(
+        &self,
+        layer: &LayerRef,
+    ) -> Result<Option<Arc<StoredTask>>, OpenFailure> {
         if !self.trust.looks_for_index_at(&layer.registry) {
             return Ok(None);
         }
@@ -41,7 +44,11 @@ impl OriginReads {
         }))
     }
 
-    async fn take_published(&self, layer: &LayerRef, signed: Vec<u8>) -> Result<Arc<Layer>, OpenFailure> {
+    async fn take_published(
+        &self,
+        layer: &LayerRef,
+        signed: Vec<u8>,
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         self.metrics.received(Source::origin, signed.len() as u64);
         let (trust, store) = (self.trust.clone(), self.store.clone());
         let (index, signed) = on_disk(move || trust.adopt(&signed)).await?;

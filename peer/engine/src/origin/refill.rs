@@ -10,7 +10,7 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_origin::{FileAccess, OriginError, ProtocolFault, RangeUse};
 use d7y_peer_core::policy::{FEW_GAPS, LEAST_REFILL_BYTES, REFILL_RANGES, second_range_bytes};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{ChunkHash, FileRef};
 use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
@@ -26,12 +26,12 @@ use crate::progress::meter::Meter;
 #[derive(Clone)]
 pub(super) struct Refill {
     reads: OriginReads,
-    file: Arc<Layer>,
+    file: Arc<StoredTask>,
     fetcher: Fetcher,
 }
 
 impl OriginReads {
-    pub(super) fn refill(&self, file: &Arc<Layer>, fetcher: &Fetcher) -> Refill {
+    pub(super) fn refill(&self, file: &Arc<StoredTask>, fetcher: &Fetcher) -> Refill {
         Refill { reads: self.clone(), file: file.clone(), fetcher: fetcher.clone() }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_image::Fault;
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::LayerRef;
 
 use crate::failure::{self, OpenFailure, internal};
@@ -19,7 +19,7 @@ impl OriginReads {
         layer: &LayerRef,
         reporter: &Reporter,
         replies: u32,
-    ) -> Result<Arc<Layer>, OpenFailure> {
+    ) -> Result<Arc<StoredTask>, OpenFailure> {
         let mut reply = 1;
         let index = loop {
             match self.read_metadata(layer).await? {

@@ -15,7 +15,7 @@ mod workers;
 
 use bytes::Bytes;
 use d7y_image::Chunk;
-use d7y_store::{Layer, Store, StoreError};
+use d7y_store::{Store, StoreError, StoredTask};
 
 pub use self::digest::FileDigest;
 pub use self::file::FilePieces;
@@ -56,12 +56,12 @@ pub fn keep(chunk: &Chunk, frame: &[u8], write: impl FnOnce(&[u8]) -> Result<(),
 /// Stores a verified chunk, with its frame if that is the one in the index. Returns the data if the store has no space for it.
 pub(crate) fn keep_verified(
     store: &Store,
-    layer: &Layer,
+    task: &StoredTask,
     number: u32,
     frame: Option<&[u8]>,
     data: &[u8],
 ) -> Result<Settled, StoreError> {
-    match store.keep_from_origin(layer, number, frame, data) {
+    match store.keep_from_origin(task, number, frame, data) {
         Err(StoreError::Full(_)) => Ok(Settled::Uncached(Bytes::copy_from_slice(data))),
         kept => kept.map(|()| Settled::Kept),
     }

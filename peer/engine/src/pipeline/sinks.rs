@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_image::{Chunk, ChunkSink, Codec};
-use d7y_store::{Layer, Staging, Store};
+use d7y_store::{Staging, Store, StoredTask};
 
 use super::keep_verified;
 use crate::fetch::Fetcher;
@@ -46,7 +46,7 @@ impl ChunkSink for StagingSink {
 /// Keeps what is missing, up to the last of it, and reads on past what is something else: only the whole reply shows whose
 /// fault that is.
 pub struct MissingSink {
-    pub layer: Arc<Layer>,
+    pub task: Arc<StoredTask>,
     pub chunks: Arc<[Chunk]>,
     pub store: Arc<Store>,
     pub fetcher: Fetcher,
@@ -81,13 +81,13 @@ impl ChunkSink for MissingSink {
             self.is_done = true;
             return Err(io::Error::other("stopped reading the origin, because all missing data has arrived"));
         }
-        if self.store.has_piece(&self.layer, number) {
+        if self.store.has_piece(&self.task, number) {
             return Ok(());
         }
         // The frame may differ in its compression; then only the uncompressed form is of use.
         let frame = (known == chunk).then_some(frame);
-        let kept = keep_verified(&self.store, &self.layer, number, frame, data).map_err(io::Error::other)?;
-        self.fetcher.settled(None, self.layer.clone(), number, kept);
+        let kept = keep_verified(&self.store, &self.task, number, frame, data).map_err(io::Error::other)?;
+        self.fetcher.settled(None, self.task.clone(), number, kept);
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use d7y_image::Signature;
 use d7y_peer_core::Relay;
 pub use d7y_peer_core::policy::WORKING_EVERY;
-use d7y_store::{Layer, Staging};
+use d7y_store::{Staging, StoredTask};
 use d7y_types::Content;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -24,7 +24,7 @@ use crate::failure::{OpenFailure, unavailable};
 
 #[derive(Debug, Clone)]
 pub enum Outcome {
-    Ready(Arc<Layer>),
+    Ready(Arc<StoredTask>),
     Failed(OpenFailure),
 }
 
@@ -123,7 +123,7 @@ pub enum Supply {
 }
 
 /// Waits for the outcome of an opening.
-pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Result<Arc<Layer>, OpenFailure> {
+pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Result<Arc<StoredTask>, OpenFailure> {
     let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
     match ended.ok().and_then(|progress| progress.outcome.clone()) {
         Some(Outcome::Ready(task)) => Ok(task),
@@ -134,13 +134,13 @@ pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Result<Arc<Laye
 
 /// A task that is here, or its opening.
 pub enum Open {
-    Ready(Arc<Layer>),
+    Ready(Arc<StoredTask>),
     Following(watch::Receiver<Progress>),
 }
 
 impl Open {
     /// Waits for the task's table.
-    pub async fn ready(self) -> Result<Arc<Layer>, OpenFailure> {
+    pub async fn ready(self) -> Result<Arc<StoredTask>, OpenFailure> {
         match self {
             Self::Ready(task) => Ok(task),
             Self::Following(progress) => outcome(progress).await,

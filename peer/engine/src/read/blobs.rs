@@ -108,7 +108,7 @@ impl Files {
     /// The same blob with its registry spelled as when the layer was opened. containerd's labels omit the port, and a peer that kept the
     /// blob under the other spelling would first have to ask the registry for it.
     fn as_opened(&self, layer: LayerRef) -> LayerRef {
-        let opened = self.store.layer(layer.task()).and_then(|here| blob_of(here.reference()));
+        let opened = self.store.task(layer.task()).and_then(|here| blob_of(here.reference()));
         let is_same = |opened: &LayerRef| {
             opened.repository == layer.repository && opened.registry == registry_host(&layer.registry)
         };
@@ -131,7 +131,7 @@ impl Files {
             return false;
         }
         // Of other formats the task does not show that anybody has had the blob.
-        match self.store.layer(layer.task()).filter(|_| layer.format.is_tar()) {
+        match self.store.task(layer.task()).filter(|_| layer.format.is_tar()) {
             Some(here) => {
                 self.access.admit_cached(Cached::Stored(&here), &layer.into(), Requester::Owner).await.is_ok()
             }
@@ -149,7 +149,7 @@ impl Files {
         while let Some(part) = parts.next().await {
             if !read.admits(&part.ok()?).await.ok()? {
                 tracing::warn!(layer = %layer.digest, "the blob from peers does not match its digest; downloading it from the registry");
-                stored::discard(&self.store, self.store.layer(FileRef::of_blob(layer).task())).await;
+                stored::discard(&self.store, self.store.task(FileRef::of_blob(layer).task())).await;
                 return None;
             }
         }

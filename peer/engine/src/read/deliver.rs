@@ -320,7 +320,7 @@ impl Download {
         let earlier = self.all.spoiled.lock().peek(&self.task).map_or(0, |(count, _)| *count);
         self.all.spoiled.lock().put(self.task, (earlier.saturating_add(1), Instant::now()));
         if self.origin_bytes == 0 {
-            stored::discard(&self.all.files.store, self.all.files.store.layer(self.task)).await;
+            stored::discard(&self.all.files.store, self.all.files.store.task(self.task)).await;
         }
         Err(io::Error::new(
             io::ErrorKind::InvalidData,

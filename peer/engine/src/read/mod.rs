@@ -123,7 +123,7 @@ impl Files {
     /// True for a file that exceeds the store's limit or its application's quota, unless the store has it already.
     pub fn is_too_large(&self, file: &FileRef) -> bool {
         file.version.bytes > Some(self.store.budget().limit_for(&file.application))
-            && self.store.layer(file.task()).is_none()
+            && self.store.task(file.task()).is_none()
     }
 
     /// Refuses a file that is too large.
@@ -154,6 +154,6 @@ impl Files {
 
     /// True when the store has the task's index, or an opening of it is known.
     fn is_in_use(&self, task: TaskId) -> bool {
-        self.store.layer(task).is_some() || self.opener.openings().running(task).is_some()
+        self.store.task(task).is_some() || self.opener.openings().running(task).is_some()
     }
 }

@@ -11,7 +11,7 @@ use d7y_image::Chunk;
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
 use d7y_peer_core::{ReadRuns, Stall};
-use d7y_store::{Layer, Place, Staging, Store};
+use d7y_store::{Place, Staging, Store, StoredTask};
 use d7y_types::{ByteRange, Content, FailureCode, Priority};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -68,13 +68,13 @@ impl Sources {
     }
 
     /// Waits for the index of a file. The caller has yet to be admitted to it.
-    pub async fn index(&self, file: &Content, access: &FileAccess) -> Result<Arc<Layer>, OpenFailure> {
+    pub async fn index(&self, file: &Content, access: &FileAccess) -> Result<Arc<StoredTask>, OpenFailure> {
         self.pods.open(file, access).await?.ready().await
     }
 
     /// Refuses a copy whose length is not the one that the origin reported. Without a digest the copy is removed too, because an older
     /// peer may have stored another response under this version.
-    pub async fn check_length(&self, file: &Content, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+    pub async fn check_length(&self, file: &Content, task: &Arc<StoredTask>) -> Result<(), OpenFailure> {
         if file.bytes().is_none_or(|bytes| bytes == task.content_bytes()) {
             return Ok(());
         }
@@ -208,7 +208,7 @@ enum State {
     Following(watch::Receiver<Progress>),
     /// The table stays in memory, however slowly the client takes the bytes.
     Known {
-        task: Arc<Layer>,
+        task: Arc<StoredTask>,
         _table: Arc<[Chunk]>,
     },
 }
@@ -285,7 +285,7 @@ impl Reader {
     }
 
     /// Has what is missing of a range fetched, without waiting for it.
-    async fn fetch_ahead(&self, task: &Arc<Layer>, range: ByteRange) -> Result<(), OpenFailure> {
+    async fn fetch_ahead(&self, task: &Arc<StoredTask>, range: ByteRange) -> Result<(), OpenFailure> {
         let wanted = task.chunks_in(range).map_err(internal)?;
         let missing: Vec<u32> = wanted.filter(|number| !task.has_data(*number)).collect();
         // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
@@ -368,9 +368,9 @@ impl Reader {
         Ok(Some(Part::Bytes(part.offset, bytes.await?)))
     }
 
-    async fn read_known(&mut self, task: Arc<Layer>) -> Result<Bytes, OpenFailure> {
+    async fn read_known(&mut self, task: Arc<StoredTask>) -> Result<Bytes, OpenFailure> {
         // In use: others are evicted first.
-        self.sources.store.layer(task.digest());
+        self.sources.store.task(task.digest());
         let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
         let uncached = self.ensure_range(&task, window).await?;
         let part = if uncached.is_empty() && self.wide.is_none() {
@@ -382,7 +382,11 @@ impl Reader {
     }
 
     /// Makes a range readable, no faster than the file's application may receive.
-    async fn ensure_range(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
+    async fn ensure_range(
+        &mut self,
+        task: &Arc<StoredTask>,
+        range: ByteRange,
+    ) -> Result<Uncached, OpenFailure> {
         if self.sources.rates.of_application(task.digest()).is_some() {
             let table = self.sources.downloader.wake(task).await.map_err(unavailable)?;
             let numbers = task.chunks_in(range).map_err(internal)?;
@@ -416,20 +420,20 @@ impl Reader {
 }
 
 /// The bytes of a range of which some chunks are only in memory.
-pub async fn assemble(layer: Arc<Layer>, range: ByteRange, uncached: Uncached) -> io::Result<Vec<u8>> {
+pub async fn assemble(task: Arc<StoredTask>, range: ByteRange, uncached: Uncached) -> io::Result<Vec<u8>> {
     let read = move || {
         let mut out = vec![0; range.length as usize];
-        assemble_into(&layer, range.offset, &uncached, &mut out).map(|()| out)
+        assemble_into(&task, range.offset, &uncached, &mut out).map(|()| out)
     };
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
 
-fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]) -> io::Result<()> {
+fn assemble_into(task: &StoredTask, offset: u64, uncached: &Uncached, out: &mut [u8]) -> io::Result<()> {
     let range = ByteRange::new(offset, out.len() as u64);
     // Bytes of `out` that no chunk covers would keep what an earlier user of the buffer left.
-    let covered = layer.device_bytes().saturating_sub(offset).min(range.length);
+    let covered = task.device_bytes().saturating_sub(offset).min(range.length);
     out[covered as usize..].fill(0);
-    let (numbers, chunks) = (layer.chunks_in(range), layer.chunks());
+    let (numbers, chunks) = (task.chunks_in(range), task.chunks());
     let chunks = chunks.map_err(io::Error::other)?;
     for number in numbers.map_err(io::Error::other)? {
         let chunk = chunks[number as usize].device_range();
@@ -437,11 +441,11 @@ fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]
         let end = chunk.end().min(range.end());
         let into = &mut out[(start - range.offset) as usize..(end - range.offset) as usize];
         let held = uncached.iter().find(|(n, _)| *n == number).map(|(_, data)| data.clone());
-        match held.or_else(|| layer.read_unwritten(number)) {
+        match held.or_else(|| task.read_unwritten(number)) {
             Some(data) => {
                 into.copy_from_slice(&data[(start - chunk.offset) as usize..(end - chunk.offset) as usize]);
             }
-            None if layer.readable().get(number) => layer.read_device(into, start)?,
+            None if task.readable().get(number) => task.read_device(into, start)?,
             // Evicted and opened again while this read waited: a hole, not data.
             None => return Err(io::Error::other("a chunk was evicted while the read waited; try again")),
         }
@@ -468,12 +472,12 @@ mod tests {
     #[tokio::test]
     async fn a_chunk_that_is_neither_on_disk_nor_at_hand_is_no_zeros() {
         let store = TestStore::new();
-        let layer = store.commit(1);
+        let task = store.commit(1);
         let range = ByteRange::new(0, 2 * CHUNK_BYTES as u64);
         let uncached = vec![(1, Bytes::from(store.data(1)))];
-        assert!(assemble(layer.clone(), range, uncached.clone()).await.is_err(), "chunk 0 is a hole");
-        store.keep(&layer, 0);
-        let read = assemble(layer, range, uncached).await.unwrap();
+        assert!(assemble(task.clone(), range, uncached.clone()).await.is_err(), "chunk 0 is a hole");
+        store.keep(&task, 0);
+        let read = assemble(task, range, uncached).await.unwrap();
         assert!(read == [store.data(0), store.data(1)].concat());
     }
 }

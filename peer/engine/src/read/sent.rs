@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{BLOCK_BYTES, PackId, Sha256Digest, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture};
@@ -28,7 +28,7 @@ pub(super) struct SentFile {
     task: TaskId,
     digest: Sha256Digest,
     left_bytes: u64,
-    copy: Option<Arc<Layer>>,
+    copy: Option<Arc<StoredTask>>,
     /// `None` before the first part. The latest part is hashed while it is sent and the next one is read.
     hashes: Option<BoxFuture<'static, Result<Box<Hashes>, JoinError>>>,
 }
@@ -64,14 +64,14 @@ impl SentFile {
     }
 
     /// The stored copy that the first part came from. A copy that was stored later may be of another reply.
-    pub fn copy(&self) -> Option<Arc<Layer>> {
+    pub fn copy(&self) -> Option<Arc<StoredTask>> {
         self.copy.clone()
     }
 
     async fn begin(&mut self) -> io::Result<Box<Hashes>> {
         let (files, digest, bytes) = (self.files.clone(), self.digest, self.left_bytes);
-        self.copy = files.store.layer(self.task);
-        let is_useful = |copy: &Arc<Layer>| {
+        self.copy = files.store.task(self.task);
+        let is_useful = |copy: &Arc<StoredTask>| {
             bytes >= TABLE_FROM_BYTES && (copy.content_bytes(), copy.content_digest()) == (bytes, digest)
         };
         let Some(copy) = self.copy().filter(is_useful) else { return Ok(Hashes::new(None, false)) };

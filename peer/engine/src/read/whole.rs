@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_origin::FileAccess;
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, Lane, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -36,7 +36,7 @@ pub struct FileRequest {
 pub struct WholeFile {
     files: Arc<Files>,
     request: FileRequest,
-    whole: BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>,
+    whole: BoxFuture<'static, Result<Arc<StoredTask>, OpenFailure>>,
 }
 
 /// The part of a file that is on this node.
@@ -72,7 +72,7 @@ impl Files {
     }
 
     /// Checks that a stored file is whole, and may be given out without asking its origin.
-    pub async fn check_export(&self, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+    pub async fn check_export(&self, task: &Arc<StoredTask>) -> Result<(), OpenFailure> {
         self.access.admit_export(task).await?;
         // After a crash of the machine all that is here has to be hashed before it counts.
         if (0..task.chunk_count()).all(|number| task.readable().get(number) || task.may_be_here(number)) {
@@ -83,7 +83,7 @@ impl Files {
         if task.readable().is_full() { Ok(()) } else { Err(OpenFailure::new(FailureCode::NotFound, problem)) }
     }
 
-    async fn whole(self: Arc<Self>, request: FileRequest) -> Result<Arc<Layer>, OpenFailure> {
+    async fn whole(self: Arc<Self>, request: FileRequest) -> Result<Arc<StoredTask>, OpenFailure> {
         let FileRequest { file, access, priority, requester, .. } = request;
         let (has_digest, content) = (file.digest.is_some(), Content::File(file));
         let task = self.sources.index(&content, &access).await?;
@@ -106,7 +106,7 @@ impl Files {
     }
 
     /// Compares a file with the digest that the caller wants, unless a trusted peer has signed its index. Blocks.
-    fn check_digest(&self, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+    fn check_digest(&self, task: &Arc<StoredTask>) -> Result<(), OpenFailure> {
         let is_signed = self.parts.trust.vouches_for(task).map_err(internal)?;
         if is_signed || task.reference().accepts(stored::digest_of(task)?) {
             return Ok(());
@@ -127,7 +127,7 @@ impl Files {
 
 impl WholeFile {
     /// Waits at most `within` for the file. It must not be called again after it has returned the file or a failure.
-    pub async fn wait(&mut self, within: Duration) -> Result<Option<Arc<Layer>>, OpenFailure> {
+    pub async fn wait(&mut self, within: Duration) -> Result<Option<Arc<StoredTask>>, OpenFailure> {
         let FileRequest { ref file, priority, rate, requester, .. } = self.request;
         let (files, task, content) = (&self.files, file.task(), Content::from(file.clone()));
         // Checked each time, because the last holder of an imported file may leave during the download.
@@ -176,7 +176,7 @@ impl WholeFile {
         let (task, asked) = (file.task(), Content::File(file.clone()));
         let shows =
             |cached: Cached<'_>| with_pieces && self.files.access.is_admitted(cached, &asked, *requester);
-        if let Some(task) = self.files.store.layer(task) {
+        if let Some(task) = self.files.store.task(task) {
             let chunks = task.chunks().unwrap_or_default();
             let here = (0..).zip(&*chunks).filter(|(number, _)| task.has_data(*number));
             let pieces = || {
@@ -206,7 +206,7 @@ impl WholeFile {
 
     /// Removes a copy that no other request can find. Open descriptors stay valid, and a copy that cannot be removed now is evicted
     /// like any other. Blocks.
-    pub fn discard(&self, task: &Arc<Layer>) {
+    pub fn discard(&self, task: &Arc<StoredTask>) {
         let _ = self.files.store.drop_damaged(task);
     }
 }

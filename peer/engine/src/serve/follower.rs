@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_store::{Cursor, FrameLocation, Layer, Place, Staging};
+use d7y_store::{Cursor, FrameLocation, Place, Staging, StoredTask};
 use d7y_transfer::{Feeder, FromMemory, Open, Opening, Region};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -161,21 +161,21 @@ impl<'a> Follower<'a> {
         }
     }
 
-    async fn finish(mut self, layer: Arc<Layer>, now: &Progress) -> Opening {
+    async fn finish(mut self, task: Arc<StoredTask>, now: &Progress) -> Opening {
         self.send_rest(now).await;
         if now.had_one_connection {
             let _ = self.send.send(Opening::OneConnection).await;
         }
-        self.give(layer, None).await
+        self.give(task, None).await
     }
 
     /// The last word on a task that is here. Its opening may still be `running`.
-    pub async fn give(self, layer: Arc<Layer>, running: Option<watch::Receiver<Progress>>) -> Opening {
-        if let Err(refusal) = self.pass.check_task(&layer, running, self.send).await {
+    pub async fn give(self, task: Arc<StoredTask>, running: Option<watch::Receiver<Progress>>) -> Opening {
+        if let Err(refusal) = self.pass.check_task(&task, running, self.send).await {
             return refusal;
         }
-        send_small(&layer, self.send, self.sent, self.is_relay).await;
-        index_of(layer).await
+        send_small(&task, self.send, self.sent, self.is_relay).await;
+        index_of(task).await
     }
 
     /// The index overtakes queued pieces, and a follower that has it holds no piece back from being discarded. So a file that went through
@@ -258,7 +258,7 @@ impl<'a> Follower<'a> {
 
 /// Sends the piece of a small file ahead of its index, which spares the asker a second connection: unless it has the piece, or names
 /// no address as a relay, and so takes nothing that it has not asked for.
-async fn send_small(file: &Layer, send: &Feeder, has: u32, is_relay: bool) {
+async fn send_small(file: &StoredTask, send: &Feeder, has: u32, is_relay: bool) {
     if file.is_small()
         && has == 0
         && is_relay
@@ -271,14 +271,14 @@ async fn send_small(file: &Layer, send: &Feeder, has: u32, is_relay: bool) {
 }
 
 /// Read and hashed on the blocking pool: an index may be as large as 128 MiB. A thousand nodes that start one image share it.
-async fn index_of(layer: Arc<Layer>) -> Opening {
+async fn index_of(task: Arc<StoredTask>) -> Opening {
     struct Shared(Arc<Vec<u8>>);
     impl AsRef<[u8]> for Shared {
         fn as_ref(&self) -> &[u8] {
             &self.0
         }
     }
-    let signed = on_disk(move || layer.shared_index()).await;
+    let signed = on_disk(move || task.shared_index()).await;
     signed.map_or_else(failed, |signed| Opening::Index(Bytes::from_owner(Shared(signed))))
 }
 

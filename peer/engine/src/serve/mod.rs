@@ -18,7 +18,7 @@ use d7y_chassis::buffers::Buffer;
 use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
 use d7y_peer_core::policy::SLOW_READ;
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::{
     AccessKey, Asker as Client, Channel, Feed, Feeder, FromMemory, Holding, Open, Opening, Provider, Purpose,
     Region, Served, Throttles, Ticket,
@@ -84,25 +84,25 @@ impl Uploads {
     }
 
     /// Finds a frame again just before it is sent, so that a queue of uploads keeps no discarded piece in memory.
-    fn find_later(&self, layer: Arc<Layer>, number: u32, was_buffered: bool) -> FromMemory {
+    fn find_later(&self, task: Arc<StoredTask>, number: u32, was_buffered: bool) -> FromMemory {
         let (cold, is_seed) = (self.cold.clone(), self.parts.config.seed);
         FromMemory(Arc::new(move || {
-            if let Some(frame) = layer.send_unwritten(number, is_seed) {
+            if let Some(frame) = task.send_unwritten(number, is_seed) {
                 return Ok(Some(frame));
             }
-            let frame = layer.frame(number).ok_or(io::ErrorKind::NotFound)?;
+            let frame = task.frame(number).ok_or(io::ErrorKind::NotFound)?;
             if was_buffered {
                 // The queued region may name another place.
                 let mut bytes = Buffer::new(frame.length as usize);
                 return frame.read_exact_at(&mut bytes, frame.offset).map(|()| Some(bytes.freeze()));
             }
-            if is_seed { cold.read(&layer, number, &frame) } else { Ok(None) }
+            if is_seed { cold.read(&task, number, &frame) } else { Ok(None) }
         }))
     }
 
     /// The layer, when its chunks here are those that the other side means.
-    fn known(&self, pack: PackId) -> Option<Arc<Layer>> {
-        self.reads.store.layer(pack.layer).filter(|it| it.pack() == pack && !is_local(it.reference()))
+    fn known(&self, pack: PackId) -> Option<Arc<StoredTask>> {
+        self.reads.store.task(pack.layer).filter(|it| it.pack() == pack && !is_local(it.reference()))
     }
 
     /// Serves an opening, and returns its last message.
@@ -279,7 +279,8 @@ impl Provider for Uploads {
     }
 
     fn upload_rates(&self, pack: PackId) -> Throttles {
-        let of = |known: Arc<Layer>| self.parts.rates.of_upload(pack.layer, known.reference().application());
+        let of =
+            |known: Arc<StoredTask>| self.parts.rates.of_upload(pack.layer, known.reference().application());
         self.known(pack).map(of).unwrap_or_default()
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::{Feeder, Opening};
 use tokio::sync::watch;
 
@@ -19,8 +19,8 @@ pub struct OriginRequest {
 }
 
 impl OriginRequest {
-    pub async fn answer(self, downloader: &Downloader, layer: Arc<Layer>) -> Opening {
-        let consent = downloader.asked_to_read(layer, self.asker, self.first).await;
+    pub async fn answer(self, downloader: &Downloader, task: Arc<StoredTask>) -> Opening {
+        let consent = downloader.asked_to_read(task, self.asker, self.first).await;
         consent.map_or_else(failed, |()| Opening::Working)
     }
 

@@ -18,7 +18,7 @@ use d7y_image::LayerIndex;
 use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP, WORKING_COUNTS};
 use d7y_proto::local::RecordTrace;
 use d7y_proto::{layer_from_wire, layer_to_wire};
-use d7y_store::{Layer, Store};
+use d7y_store::{Store, StoredTask};
 use d7y_types::{LayerRef, Sha256Digest, TaskId, repository_trace_key};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, Shared, join, join_all};
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
@@ -71,7 +71,7 @@ struct Image {
     is_latest: bool,
 }
 
-type OpeningLayer = Shared<BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>>;
+type OpeningLayer = Shared<BoxFuture<'static, Result<Arc<StoredTask>, OpenFailure>>>;
 type Opens = HashMap<TaskId, OpeningLayer>;
 
 impl Traces {
@@ -257,7 +257,7 @@ impl Traces {
         new.filter_map(move |opened| self.find_files(opened.ok(), files.clone()))
     }
 
-    async fn find_files(&self, layer: Option<Arc<Layer>>, files: Arc<Vec<FilePart>>) -> Option<Placed> {
+    async fn find_files(&self, layer: Option<Arc<StoredTask>>, files: Arc<Vec<FilePart>>) -> Option<Placed> {
         let (task, signed) = (layer.as_ref()?.digest(), signed_index(layer?).await?);
         let found = self.with_index(signed, move |index| paths::chunks_of(index, &files)).await?;
         Some(found.into_iter().map(|(place, number)| (place, (task, number))).collect())
@@ -269,7 +269,7 @@ impl Traces {
 
     /// The parts of files that these chunks of a replaced layer hold. Its index is on this node, or comes from a seed for a ticket.
     async fn files_of(&self, layer: &LayerRef, places: HashMap<u32, usize>) -> Option<Vec<FilePart>> {
-        let signed = match self.store.layer(layer.task()) {
+        let signed = match self.store.task(layer.task()) {
             _ if places.is_empty() => return None,
             Some(known) => signed_index(known).await?,
             None if places.len() < MIN_CHUNKS_FOR_DOWNLOAD => return None,
@@ -328,6 +328,6 @@ fn is_poor(trace: &ReadOrder, other_chunks: usize) -> bool {
     trace.len() * 2 < other_chunks
 }
 
-async fn signed_index(layer: Arc<Layer>) -> Option<Vec<u8>> {
-    tokio::task::spawn_blocking(move || layer.signed_index().ok()).await.ok()?
+async fn signed_index(task: Arc<StoredTask>) -> Option<Vec<u8>> {
+    tokio::task::spawn_blocking(move || task.signed_index().ok()).await.ok()?
 }

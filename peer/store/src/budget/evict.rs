@@ -10,8 +10,8 @@ use d7y_types::{Content, Sha256Digest};
 use super::Budget;
 use crate::error::StoreError;
 use crate::holds::Rank;
-use crate::layer::Layer;
 use crate::room::Shortage;
+use crate::task::StoredTask;
 
 /// Of too many tasks those up to this size go first: a directory of small files is not to push a model or a preheated image out.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -36,7 +36,7 @@ impl Budget {
         let unused_for = IN_USE.min(*self.spared_for.lock());
         // A search among small tasks must not take a preheated one while large ones are left.
         for which in [Idle { unused_for, most_bytes: SMALL_BYTES, most_rank: Rank::Wanted }, any] {
-            while self.contents.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
+            while self.contents.tasks.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
                 && self.evict_one(Some(user), which)?.is_some()
             {}
         }
@@ -131,9 +131,9 @@ impl Budget {
         Idle { unused_for, most_rank, most_bytes: u64::MAX }
     }
 
-    pub(super) fn rank(&self, layer: &Layer) -> Rank {
-        let stays = layer.is_retained() || self.contents.spares(layer.digest());
-        if stays { Rank::InUse } else { self.contents.holds.rank(layer.digest()) }
+    pub(super) fn rank(&self, task: &StoredTask) -> Rank {
+        let stays = task.is_retained() || self.contents.spares(task.digest());
+        if stays { Rank::InUse } else { self.contents.holds.rank(task.digest()) }
     }
 
     fn shortage(&self, bytes: u64, user: Sha256Digest) -> Option<Shortage> {
@@ -182,13 +182,13 @@ impl Budget {
         if self.contents.segments.bytes() == 0 {
             return self.evict_one(user, which);
         }
-        let layer = self.oldest(&self.contents.layers.lock(), user, which);
-        let layer = layer.map(|layer| (self.rank(&layer), layer.last_use()));
+        let task = self.oldest(&self.contents.tasks.lock(), user, which);
+        let task = task.map(|task| (self.rank(&task), task.last_use()));
         let mut spared = self.protected_tasks();
         let is_segment_next = match self.contents.segments.oldest(which.unused_for, &spared) {
-            Some(last_use) => layer.is_none_or(|layer| (Rank::Cache, last_use) <= layer),
+            Some(last_use) => task.is_none_or(|task| (Rank::Cache, last_use) <= task),
             // Preheated small files go after preheated layers.
-            None if which.most_rank >= Rank::Pinned && layer.is_none_or(|(rank, _)| rank == Rank::Image) => {
+            None if which.most_rank >= Rank::Pinned && task.is_none_or(|(rank, _)| rank == Rank::Image) => {
                 spared = HashSet::new();
                 self.contents.segments.oldest(which.unused_for, &spared).is_some()
             }
@@ -218,7 +218,7 @@ impl Budget {
     /// Drops the layer that is chosen, and says what that gives. `evicting` is held.
     pub(super) fn evict(
         &self,
-        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
+        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<StoredTask>>) -> Option<Arc<StoredTask>>,
     ) -> Result<Option<u64>, StoreError> {
         let Some((layer, bytes)) = self.delete(choose)? else { return Ok(None) };
         self.evicted_layers.fetch_add(1, Ordering::Relaxed);
@@ -229,10 +229,10 @@ impl Budget {
     /// The same without counting it as an eviction. Also returns the layer's task.
     pub(crate) fn delete(
         &self,
-        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
+        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<StoredTask>>) -> Option<Arc<StoredTask>>,
     ) -> Result<Option<(Sha256Digest, u64)>, StoreError> {
         let _naming = self.contents.naming.lock();
-        let mut layers = self.contents.layers.lock();
+        let mut layers = self.contents.tasks.lock();
         let Some(oldest) = choose(&layers).and_then(|chosen| layers.remove(&chosen.digest())) else {
             return Ok(None);
         };
@@ -241,7 +241,7 @@ impl Budget {
         let bytes = oldest.kept_bytes();
         self.leaving_bytes.fetch_add(bytes, Ordering::Relaxed);
         oldest.kept.leave();
-        let deleted = self.contents.delete_layer(&oldest);
+        let deleted = self.contents.delete_task(&oldest);
         self.leaving_bytes.fetch_sub(bytes, Ordering::Relaxed);
         deleted?;
         self.free.freed(bytes);
@@ -250,17 +250,17 @@ impl Budget {
 
     fn oldest(
         &self,
-        layers: &HashMap<Sha256Digest, Arc<Layer>>,
+        layers: &HashMap<Sha256Digest, Arc<StoredTask>>,
         user: Option<Sha256Digest>,
         which: Idle,
-    ) -> Option<Arc<Layer>> {
+    ) -> Option<Arc<StoredTask>> {
         layers
             .values()
-            .filter(|layer| Some(layer.digest()) != user && layer.device_bytes() <= which.most_bytes)
-            .filter(|layer| !layer.last_use.is_within(which.unused_for))
-            .map(|layer| (self.rank(layer), layer))
+            .filter(|task| Some(task.digest()) != user && task.device_bytes() <= which.most_bytes)
+            .filter(|task| !task.last_use.is_within(which.unused_for))
+            .map(|task| (self.rank(task), task))
             .filter(|(rank, _)| *rank <= which.most_rank)
-            .min_by_key(|(rank, layer)| (*rank, layer.last_use.place()))
-            .map(|(_, layer)| layer.clone())
+            .min_by_key(|(rank, task)| (*rank, task.last_use.place()))
+            .map(|(_, task)| task.clone())
     }
 }

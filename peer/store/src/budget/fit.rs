@@ -130,8 +130,8 @@ impl Budget {
 
     /// The tasks that a full disk does not evict.
     fn staying(&self) -> Sizes {
-        let retained = self.contents.all().into_iter().filter(|layer| layer.is_retained());
-        let mut staying: Sizes = retained.map(|layer| (layer.digest(), 0)).collect();
+        let retained = self.contents.all().into_iter().filter(|task| task.is_retained());
+        let mut staying: Sizes = retained.map(|task| (task.digest(), 0)).collect();
         staying.extend(self.contents.holds.sizes(|owner| owner.rank() >= Rank::Image));
         staying
     }

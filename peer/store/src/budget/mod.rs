@@ -116,7 +116,7 @@ impl Budget {
 
     /// Without the counts of reused and damaged chunks, which the store adds.
     pub(crate) fn usage(&self) -> Usage {
-        let with_directory = self.contents.layers.lock().len();
+        let with_directory = self.contents.tasks.lock().len();
         Usage {
             kept_bytes: self.kept_bytes() + self.contents.spared_bytes.load(Ordering::Relaxed),
             limit_bytes: self.limit_bytes.load(Ordering::Relaxed),

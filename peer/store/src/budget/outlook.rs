@@ -7,8 +7,8 @@ use d7y_types::TaskId;
 
 use super::Budget;
 use crate::holds::{Owner, Rank};
-use crate::layer::Layer;
 use crate::room::free_bytes;
+use crate::task::StoredTask;
 
 /// The reason why a task is still here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,13 +31,13 @@ pub enum Tenure {
 
 impl Budget {
     /// The tasks that are not at rest in segments, the one that was used last first. Asks the file system.
-    pub fn outlook(&self) -> Vec<(Arc<Layer>, Tenure)> {
+    pub fn outlook(&self) -> Vec<(Arc<StoredTask>, Tenure)> {
         let mut all = self.contents.all();
         all.sort_by_cached_key(|task| (task.last_use(), task.digest()));
         let to_limit = self.limit_bytes.load(Ordering::Relaxed).saturating_sub(self.kept_bytes());
         let free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
         let (mut disk, mut older) = (None, 0_u64);
-        let mut tenure = |task: &Layer| match (task.digest(), self.preheat_tenure(task.digest())) {
+        let mut tenure = |task: &StoredTask| match (task.digest(), self.preheat_tenure(task.digest())) {
             (id, _) if self.contents.holds.rank(id) == Rank::InUse => Tenure::Mounted,
             _ if task.is_retained() => Tenure::Pinned,
             (_, Some(tenure)) => tenure,

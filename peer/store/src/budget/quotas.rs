@@ -8,7 +8,7 @@ use d7y_types::Content;
 use super::Budget;
 use crate::error::StoreError;
 use crate::holds::Rank;
-use crate::layer::Layer;
+use crate::task::StoredTask;
 
 impl Budget {
     /// Replaces the quotas, in bytes by application. Files in segments count towards none.
@@ -43,7 +43,7 @@ impl Budget {
             .try_for_each(|(name, quota)| self.evict_beyond(name, *quota, 0, |file| self.is_idle(file)))
     }
 
-    fn is_idle(&self, file: &Layer) -> bool {
+    fn is_idle(&self, file: &StoredTask) -> bool {
         !file.last_use.is_within(*self.spared_for.lock())
     }
 
@@ -52,14 +52,14 @@ impl Budget {
         application: &str,
         quota: u64,
         coming_bytes: u64,
-        may_go: impl Fn(&Layer) -> bool,
+        may_go: impl Fn(&StoredTask) -> bool,
     ) -> Result<(), StoreError> {
         // No file is given up for one that is larger than the quota, and so will not stay.
         let Some(most_bytes) = quota.checked_sub(coming_bytes) else { return Ok(()) };
-        let fits = |file: &Layer| file.content_bytes() <= quota;
+        let fits = |file: &StoredTask| file.content_bytes() <= quota;
         let _evicting = self.evicting.lock();
-        let is_its = |file: &&Arc<Layer>| file.reference().application() == application;
-        let mut files: Vec<_> = self.contents.layers.lock().values().filter(is_its).cloned().collect();
+        let is_its = |file: &&Arc<StoredTask>| file.reference().application() == application;
+        let mut files: Vec<_> = self.contents.tasks.lock().values().filter(is_its).cloned().collect();
         let mut kept: u64 = files.iter().filter(|file| fits(file)).map(|file| file.kept_bytes()).sum();
         files.sort_by_cached_key(|file| (self.is_kept_or_pinned(file.digest()), file.last_use.place()));
         for file in files {

@@ -36,25 +36,25 @@ pub enum InUse {
 impl Budget {
     /// Removes a task with any unfinished download of it, and waits for the disk. `own_holds` is the number of the caller's own
     /// preheat holds on the task, which do not keep it.
-    pub fn remove_unused(&self, task: TaskId, own_holds: usize) -> Result<Removed, StoreError> {
+    pub fn remove_unused(&self, task_id: TaskId, own_holds: usize) -> Result<Removed, StoreError> {
         let _evicting = self.evicting.lock();
-        let layer = self.contents.layers.lock().get(&task).cloned();
-        let slot = self.contents.segments.read(task)?.map(|stored| stored.slot);
+        let task = self.contents.tasks.lock().get(&task_id).cloned();
+        let slot = self.contents.segments.read(task_id)?.map(|stored| stored.slot);
         let is_retained =
-            layer.as_ref().is_some_and(|it| it.is_retained()) || slot.as_ref().is_some_and(|it| it.is_pinned);
-        if let Some(reason) = self.use_of(task, own_holds).or(is_retained.then_some(InUse::Retained)) {
-            let is_here = layer.is_some() || slot.is_some();
+            task.as_ref().is_some_and(|it| it.is_retained()) || slot.as_ref().is_some_and(|it| it.is_pinned);
+        if let Some(reason) = self.use_of(task_id, own_holds).or(is_retained.then_some(InUse::Retained)) {
+            let is_here = task.is_some() || slot.is_some();
             return Ok(if is_here { Removed::Stays(reason) } else { Removed::Freed(0) });
         }
-        self.contents.unfinished.drop_where(1, |unfinished, _| unfinished == task);
-        self.contents.segments.remove(task)?;
-        self.contents.loaded.lock().remove(&task);
-        if layer.is_none() {
+        self.contents.unfinished.drop_where(1, |unfinished, _| unfinished == task_id);
+        self.contents.segments.remove(task_id)?;
+        self.contents.loaded.lock().remove(&task_id);
+        if task.is_none() {
             return Ok(Removed::Freed(slot.map_or(0, |slot| slot.bytes.into())));
         }
         // A container may have mounted it meanwhile.
-        let is_mounted = || self.contents.is_mounted(task);
-        let freed = self.delete(|layers| layers.get(&task).filter(|_| !is_mounted()).cloned())?;
+        let is_mounted = || self.contents.is_mounted(task_id);
+        let freed = self.delete(|layers| layers.get(&task_id).filter(|_| !is_mounted()).cloned())?;
         Ok(match freed {
             None if is_mounted() => Removed::Stays(InUse::Mounted),
             freed => Removed::Freed(freed.map_or(0, |(_, bytes)| bytes)),

@@ -87,7 +87,7 @@ impl Backlog {
         number: u32,
         piece: impl FnOnce() -> Piece,
         may_discard: bool,
-        layer: Option<&Arc<Kept>>,
+        task: Option<&Arc<Kept>>,
     ) -> bool {
         if self.target.bypasses.load(Ordering::Relaxed)
             || !self.buffer.read(|state| state.wants_pieces(now()))
@@ -95,10 +95,12 @@ impl Backlog {
             return false;
         }
         let piece = piece();
-        let layer = layer.map(|kept| kept.clone() as Arc<dyn StoredBytes>);
+        let task = task.map(|kept| kept.clone() as Arc<dyn StoredBytes>);
         self.buffer.targets.lock().entry(self.key).or_insert_with(|| self.target.clone());
         self.offered.fetch_add(1, Ordering::AcqRel);
-        self.change(|state, key| state.offer(OfferedPiece { key, number, piece, may_discard, layer }, now()))
+        self.change(|state, key| {
+            state.offer(OfferedPiece { key, number, piece, may_discard, layer: task }, now())
+        })
     }
 
     pub fn place(&self, number: u32) -> Place {

@@ -27,7 +27,7 @@ impl DirtyRange {
     }
 }
 
-/// Blocks until the disk has taken the ranges. `Layer::write_out` finds the chunks of a failed write.
+/// Blocks until the disk has taken the ranges. `StoredTask::write_out` finds the chunks of a failed write.
 pub(super) fn flush(mut ranges: Vec<DirtyRange>, failed: &FailedWrite) {
     ranges.sort_unstable_by_key(|dirty| (dirty.file.as_ptr(), dirty.range.start));
     ranges.dedup_by(|next, last| {
@@ -51,7 +51,7 @@ pub(super) fn flush(mut ranges: Vec<DirtyRange>, failed: &FailedWrite) {
     }
 }
 
-/// The kernel reports a failed write once to each open file. A wait on the store's own would take the error from `Layer::write_out`.
+/// The kernel reports a failed write once to each open file. A wait on the store's own would take the error from `StoredTask::write_out`.
 fn reopen(file: Arc<File>) -> io::Result<File> {
     File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }

@@ -7,9 +7,9 @@
 mod backlog;
 mod disk;
 mod flush;
-mod layer;
 mod readers;
 mod state;
+mod task;
 #[cfg(feature = "testing")]
 mod testing;
 

@@ -11,9 +11,9 @@ use super::Store;
 use crate::disk;
 use crate::error::StoreError;
 use crate::files::Unfinished;
-use crate::layer::Layer;
 use crate::segment::{MAX_SEGMENT_FILE_BYTES, Record};
 use crate::staging::{Keep, Staging};
+use crate::task::StoredTask;
 
 /// A smaller copy of a blob displaces little from the page cache.
 const UNCACHED_FROM_BYTES: u64 = 64 << 20;
@@ -96,8 +96,8 @@ impl Store {
         staging: &Staging,
         index: &LayerIndex,
         signed: &[u8],
-    ) -> Result<Arc<Layer>, StoreError> {
-        let layer = match self.load(index.layer)? {
+    ) -> Result<Arc<StoredTask>, StoreError> {
+        let task = match self.load(index.layer)? {
             Some(first) => first,
             None if Record::fits(staging.reference(), index, signed) => {
                 self.commit_small(staging, index, signed)?
@@ -113,7 +113,7 @@ impl Store {
             staging.discard();
             self.contents.unfinished.forget(index.layer);
         }
-        Ok(layer)
+        Ok(task)
     }
 
     fn commit_directory(
@@ -121,8 +121,8 @@ impl Store {
         staging: &Staging,
         index: &LayerIndex,
         signed: &[u8],
-    ) -> Result<Arc<Layer>, StoreError> {
-        let overhead = Layer::overhead_bytes(signed.len(), index.chunks.len());
+    ) -> Result<Arc<StoredTask>, StoreError> {
+        let overhead = StoredTask::overhead_bytes(signed.len(), index.chunks.len());
         let fits = || match self.budget.keep_to_limit(overhead, Some(index.layer)) {
             Err(StoreError::Full(_)) => Ok(false),
             kept => kept.map(|()| true),
@@ -137,27 +137,27 @@ impl Store {
         // A piece that was written between the bits and the layer's taking over would get no bit.
         let (backlog, paused) = (&staging.backlog, staging.backlog.pause());
         let confirmed = staging.settle(index, signed)?;
-        let target = self.contents.layer_path(index.layer);
-        let layer = Arc::new(Layer::open(&staging.directory, backlog.clone())?.moved_to(target.clone()));
-        layer.version.inherit(&staging.version);
-        layer.note_written((0..layer.chunk_count()).filter(|number| layer.shareable().get(*number)));
-        layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
+        let target = self.contents.task_path(index.layer);
+        let task = Arc::new(StoredTask::open(&staging.directory, backlog.clone())?.moved_to(target.clone()));
+        task.version.inherit(&staging.version);
+        task.note_written((0..task.chunk_count()).filter(|number| task.shareable().get(*number)));
+        task.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         self.budget.keep_few(index.layer)?;
         let _naming = self.contents.naming.lock();
-        if let Some(layer) = self.contents.layers.lock().get(&index.layer) {
-            return Ok(layer.clone());
+        if let Some(task) = self.contents.tasks.lock().get(&index.layer) {
+            return Ok(task.clone());
         }
         // Whoever deleted the store may have done so since.
         self.contents.make_directories()?;
         // What could not be opened at the start is no use to anybody.
         let leftover = self.contents.set_aside(&target)?;
         fs::rename(&staging.directory, &target).map_err(StoreError::io(&target))?;
-        backlog.commit(confirmed, &layer.kept);
-        self.contents.take_in(layer.clone());
+        backlog.commit(confirmed, &task.kept);
+        self.contents.take_in(task.clone());
         drop(paused);
         staging.hand_over();
         self.contents.unfinished.forget(index.layer);
         leftover.iter().for_each(|path| disk::delete(path));
-        Ok(layer)
+        Ok(task)
     }
 }

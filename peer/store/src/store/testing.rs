@@ -3,18 +3,18 @@
 use super::Store;
 use crate::error::StoreError;
 use crate::form::Forms;
-use crate::layer::Layer;
+use crate::task::StoredTask;
 
 impl Store {
     /// Keeps a chunk of a layer with a pack as release 0.5.0 did: a seed has only its frame.
     pub fn keep_compressed(
         &self,
-        layer: &Layer,
+        task: &StoredTask,
         number: u32,
         frame: &[u8],
         data: &[u8],
     ) -> Result<(), StoreError> {
         let data = self.keeps_devices().then_some(data);
-        self.keep_forms(layer, number, Forms { frame: Some(frame), data, may_discard: false })
+        self.keep_forms(task, number, Forms { frame: Some(frame), data, may_discard: false })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use d7y_store::{FrameLocation, Layer, Place, Store};
+use d7y_store::{FrameLocation, Place, Store, StoredTask};
 use d7y_types::BLOCK_BYTES;
 
 use crate::fixture::pieces::{PIECE_BYTES, Task};
@@ -25,9 +25,9 @@ fn frame_of(location: &FrameLocation) -> Vec<u8> {
     frame
 }
 
-fn thaw(store: &Store, layer: &Layer) {
+fn thaw(store: &Store, task: &StoredTask) {
     store.freeze_disk(None);
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(layer.writes_end());
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task.writes_end());
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn staged_chunks_get_their_bits_only_once_they_are_written() {
     assert!(layer.readable().is_full() && task.pieces.iter().all(|piece| piece.lies_in(&layer)));
     assert_eq!(store.usage().kept_bytes, counted, "buffered chunks count towards the limit");
     drop((layer, staging, store));
-    assert!(open(directory.path(), 1 << 30).layer(task.id()).unwrap().shareable().is_full());
+    assert!(open(directory.path(), 1 << 30).task(task.id()).unwrap().shareable().is_full());
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_restart_forgets_buffered_chunks() {
     store.keep(&layer, 1, &task.pieces[1].frame, &task.pieces[1].data).unwrap();
     assert!(layer.has_data(1));
     drop((layer, store));
-    assert!(!open(directory.path(), 1 << 30).layer(task.id()).unwrap().may_be_here(1));
+    assert!(!open(directory.path(), 1 << 30).task(task.id()).unwrap().may_be_here(1));
 }
 
 #[test]

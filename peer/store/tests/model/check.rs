@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt;
 
-use d7y_store::{FrameLocation, Layer, Staging, Usage};
+use d7y_store::{FrameLocation, Staging, StoredTask, Usage};
 use d7y_types::BLOCK_BYTES;
 
 use super::{Begun, Kept, State, TASKS, World, is_resumable, is_small};
@@ -53,7 +53,7 @@ impl World {
     pub(super) fn check(&self) {
         let (store, mut bytes) = (self.store(), self.beside_bytes + self.segment_bytes());
         // Unlike `layer`, this is no use of them.
-        let layers = store.layers();
+        let layers = store.tasks();
         for (task, State { begun, kept, .. }) in TASKS.iter().zip(&self.states) {
             match (layers.iter().find(|layer| layer.digest() == task.id()), kept) {
                 (Some(layer), Some(kept)) => check_layer(layer, task, kept),
@@ -82,7 +82,7 @@ impl World {
     }
 }
 
-fn check_layer(layer: &Layer, task: &Task, kept: &Kept) {
+fn check_layer(layer: &StoredTask, task: &Task, kept: &Kept) {
     assert_eq!(layer.is_retained(), kept.is_retained);
     for (n, piece) in task.pieces.iter().enumerate() {
         let (is_readable, frame) = (layer.readable().get(n as u32), layer.frame(n as u32));

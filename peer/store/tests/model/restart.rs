@@ -39,7 +39,7 @@ impl World {
 
     fn start(&mut self) {
         self.open();
-        for layer in self.store().layers() {
+        for layer in self.store().tasks() {
             if layer.recheck().begin() {
                 let unverified = layer.recheck().unverified();
                 unverified.into_iter().for_each(|number| layer.recheck().chunk(number).unwrap());

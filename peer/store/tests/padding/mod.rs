@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use d7y_image::LayerIndex;
-use d7y_store::{Layer, Recovered, Scrub, Store};
+use d7y_store::{Recovered, Scrub, Store, StoredTask};
 use d7y_types::ChunkHash;
 
 use crate::fixture::pieces::{PIECE_BYTES, Task};
@@ -28,7 +28,7 @@ fn file(number: u32, last_byte: u8) -> Task {
     Task { signed: sign_index(&index), index, ..file }
 }
 
-fn commit(store: &Store, file: &Task, pieces: usize) -> Arc<Layer> {
+fn commit(store: &Store, file: &Task, pieces: usize) -> Arc<StoredTask> {
     let staging = store.stage(&file.content).unwrap();
     for piece in &file.pieces[..pieces] {
         piece.push(store, &staging).unwrap();
@@ -37,17 +37,17 @@ fn commit(store: &Store, file: &Task, pieces: usize) -> Arc<Layer> {
 }
 
 fn check(store: &Arc<Store>, file: &Task, stored_bytes: u64) {
-    let layer = store.layer(file.id()).unwrap();
-    let mut scrub = Scrub::begin(store, &layer).unwrap();
+    let task = store.task(file.id()).unwrap();
+    let mut scrub = Scrub::begin(store, &task).unwrap();
     for (number, piece) in (0..).zip(&file.pieces) {
-        assert_eq!(store.recover(&layer, number).unwrap(), Recovered::Here);
-        assert!(!scrub.check(number).unwrap().data_lost && piece.lies_in(&layer));
-        let place = layer.frame(number).unwrap();
+        assert_eq!(store.recover(&task, number).unwrap(), Recovered::Here);
+        assert!(!scrub.check(number).unwrap().data_lost && piece.lies_in(&task));
+        let place = task.frame(number).unwrap();
         let mut frame = vec![9; place.length as usize];
         place.file.read_exact_at(&mut frame, place.offset).unwrap();
-        assert!(frame == piece.frame && layer.read_frame(number).unwrap() == piece.frame);
+        assert!(frame == piece.frame && task.read_frame(number).unwrap() == piece.frame);
     }
-    assert_eq!(layer.open_device().unwrap().metadata().unwrap().len(), stored_bytes);
+    assert_eq!(task.open_device().unwrap().metadata().unwrap().len(), stored_bytes);
 }
 
 #[test]
@@ -76,10 +76,10 @@ fn padding_does_not_return_when_the_last_piece_is_repaired() {
         commit(&store, &file, 5).remove_padding().unwrap();
         drop(store);
         let store = Arc::new(open(directory.path(), 1 << 30));
-        let (layer, last) = (store.layer(file.id()).unwrap(), &file.pieces[4]);
-        flip_bits(&layer.paths().device, BYTES - 1, 1);
-        if Scrub::begin(&store, &layer).unwrap().check(4).unwrap().data_lost {
-            store.keep(&layer, 4, &last.frame, &last.data).unwrap();
+        let (task, last) = (store.task(file.id()).unwrap(), &file.pieces[4]);
+        flip_bits(&task.paths().device, BYTES - 1, 1);
+        if Scrub::begin(&store, &task).unwrap().check(4).unwrap().data_lost {
+            store.keep(&task, 4, &last.frame, &last.data).unwrap();
         }
         assert_eq!(store.usage().damaged_chunks, 1);
         check(&store, &file, BYTES);

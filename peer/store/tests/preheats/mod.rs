@@ -39,7 +39,7 @@ fn kept_content_survives_a_restart_and_goes_between_the_cache_and_pins() {
     keep(&store, &[tasks[1]]);
     drop(store);
     let store = open(directory.path(), 1 << 30);
-    tasks.iter().for_each(|task| drop(store.layer(*task)));
+    tasks.iter().for_each(|task| drop(store.task(*task)));
     for held in [[true, true, false], [true, false, false], [false; 3]] {
         evict_next(&store);
         assert_eq!(tasks.map(|task| store.peek(task).is_some()), held);
@@ -67,16 +67,16 @@ fn a_preheat_evicts_only_the_cache_and_a_container_evicts_kept_content() {
     let (_directory, store) = new_store(1 << 30);
     let [kept, cached] = [1, 2].map(|name| commit(&store, &fixture(name), 4));
     let (new, budget) = (fixture(3), store.budget());
-    let layer = commit(&store, &new, 0);
+    let task = commit(&store, &new, 0);
     keep(&store, &[kept.digest()]);
-    let hold = budget.hold_for_preheat(&PreheatContent::new([layer.digest()]), true);
-    budget.set_limit(kept.kept_bytes() + layer.kept_bytes());
-    let write = || store.keep(&layer, 0, &new.frames[0], &new.data[0]);
+    let hold = budget.hold_for_preheat(&PreheatContent::new([task.digest()]), true);
+    budget.set_limit(kept.kept_bytes() + task.kept_bytes());
+    let write = || store.keep(&task, 0, &new.frames[0], &new.data[0]);
     assert!(matches!(write(), Err(StoreError::Full(Shortage::Limit))));
     assert_eq!([&kept, &cached].map(|it| store.holds(it)), [true, false]);
-    assert_eq!(hold.refusal(layer.digest()), Some(Shortage::Limit));
+    assert_eq!(hold.refusal(task.digest()), Some(Shortage::Limit));
     assert!(budget.only_preheats_lacked_room());
-    store.pin([layer.digest()]);
+    store.pin([task.digest()]);
     write().unwrap();
     assert!(!store.holds(&kept));
 }

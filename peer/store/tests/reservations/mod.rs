@@ -60,7 +60,7 @@ fn a_blob_for_containerd_comes_after_images_and_before_the_cache() {
     leave_free(&scratch, RESERVE_BYTES + 20 * MIB);
     let device = scratch.mounted.metadata().unwrap().dev();
     let to = Destination { device, free_bytes: u64::MAX, keep_free_bytes: RESERVE_BYTES };
-    let held = || [of_image, copy, other].map(|task| store.layers().iter().any(|it| it.digest() == task));
+    let held = || [of_image, copy, other].map(|task| store.tasks().iter().any(|it| it.digest() == task));
 
     assert!(budget.reserve_at(to, copy, 50 * MIB).is_none());
     budget.set_incomplete_bytes(40 * MIB);

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use d7y_store::{FrameLocation, Layer, Store};
+use d7y_store::{FrameLocation, Store, StoredTask};
 
 use crate::fixture::{CHUNK_BYTES, Fixture, commit, layer_of, options};
 
@@ -24,8 +24,8 @@ fn bytes_at(place: &FrameLocation) -> Vec<u8> {
     frame
 }
 
-fn frames(layer: &Layer) -> Vec<Vec<u8>> {
-    (0..layer.chunk_count()).map(|number| bytes_at(&layer.frame(number).unwrap())).collect()
+fn frames(task: &StoredTask) -> Vec<Vec<u8>> {
+    (0..task.chunk_count()).map(|number| bytes_at(&task.frame(number).unwrap())).collect()
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn all_frames_are_served_whatever_the_table_and_the_role() {
             drop((layer, store));
 
             let store = open(directory.path(), devices);
-            let layer = store.layer(fixture.reference.digest).unwrap();
+            let layer = store.task(fixture.reference.digest).unwrap();
             let is_uncompressed = raw.len() == 3;
             assert_eq!(layer.is_uncompressed(), is_uncompressed, "{case}");
             assert_eq!(layer.paths().device.with_file_name("pack").exists(), !is_uncompressed, "{case}");
@@ -69,7 +69,7 @@ fn a_new_version_takes_its_chunks_from_the_old_one() {
 }
 
 /// Stages a layer as a builder does, while the disk takes nothing and the buffer has room for one chunk.
-fn build(store: &Store, fixture: &Fixture, compresses: bool) -> Arc<Layer> {
+fn build(store: &Store, fixture: &Fixture, compresses: bool) -> Arc<StoredTask> {
     store.freeze_disk(Some(CHUNK_BYTES as u64));
     let staging = store.stage(&fixture.reference).unwrap();
     for (n, chunk) in fixture.index.chunks.iter().enumerate() {
@@ -88,9 +88,9 @@ fn build(store: &Store, fixture: &Fixture, compresses: bool) -> Arc<Layer> {
     store.commit(&staging, &fixture.index, &fixture.signed).unwrap()
 }
 
-fn thaw(store: &Store, layer: &Layer) {
+fn thaw(store: &Store, task: &StoredTask) {
     store.freeze_disk(None);
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(layer.writes_end());
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task.writes_end());
 }
 
 /// Its chunks 0 and 4 are chunks 4 and 0 of [`layer`].

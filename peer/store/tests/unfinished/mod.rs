@@ -36,9 +36,9 @@ fn finish(store: &Store, file: &Task) -> usize {
     for piece in &file.pieces[found..] {
         piece.push(store, &staging).unwrap();
     }
-    let layer = store.commit(&staging, &file.index, &file.signed).unwrap();
-    let wrong: Vec<_> = (0..file.pieces.len()).filter(|n| !file.pieces[*n].lies_in(&layer)).collect();
-    assert!(layer.readable().is_full() && wrong.is_empty(), "pieces {wrong:?} have other bytes");
+    let task = store.commit(&staging, &file.index, &file.signed).unwrap();
+    let wrong: Vec<_> = (0..file.pieces.len()).filter(|n| !file.pieces[*n].lies_in(&task)).collect();
+    assert!(task.readable().is_full() && wrong.is_empty(), "pieces {wrong:?} have other bytes");
     assert_eq!(fs::read_dir(store.directory().join("staging")).unwrap().count(), 0);
     found
 }
@@ -206,8 +206,8 @@ fn device_version_changes_only_when_a_piece_is_replaced() {
         for piece in &staged.pieces[staging.len() as usize..] {
             piece.push(&store, &staging).unwrap();
         }
-        let layer = store.commit(&staging, &file.index, &file.signed).unwrap();
-        assert_eq!(layer.device_version() == first, is_same, "{case}");
-        assert_eq!(staging.len(), layer.readable().count(), "{case}: pieces that are still listed");
+        let task = store.commit(&staging, &file.index, &file.signed).unwrap();
+        assert_eq!(task.device_version() == first, is_same, "{case}");
+        assert_eq!(staging.len(), task.readable().count(), "{case}: pieces that are still listed");
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use d7y_origin::Contact;
 use d7y_peer_core::{Consent, Errand, Parent, Reread, Stock, TaskEvent};
-use d7y_store::{Layer, Scrub, StoreError};
+use d7y_store::{Scrub, StoreError, StoredTask};
 
 use super::Downloader;
 use super::ensure::Lost;
@@ -20,54 +20,54 @@ impl Downloader {
     /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
     pub(crate) async fn asked_to_read(
         &self,
-        layer: Arc<Layer>,
+        task: Arc<StoredTask>,
         asker: Arc<str>,
         first: Option<u32>,
     ) -> Result<(), OpenFailure> {
         // The loop does not wait for the disk.
-        let _awake = if self.store.present(&layer).is_full() { None } else { self.wake(&layer).await.ok() };
-        let answer = self.fetcher().ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await;
+        let _awake = if self.store.present(&task).is_full() { None } else { self.wake(&task).await.ok() };
+        let answer = self.fetcher().ask(|reply| Command::AskedToRead { task, asker, first, reply }).await;
         answer.unwrap_or_else(|| Err(unavailable("this peer is stopping")))
     }
 
     /// Does a job in a task of its own, and tells the loop of its end.
-    pub(super) fn begin(self: &Arc<Self>, layer: Arc<Layer>, work: Work) {
+    pub(super) fn begin(self: &Arc<Self>, task: Arc<StoredTask>, work: Work) {
         let this = self.clone();
-        self.context.parts.tasks.background("back to source", async move { this.work(layer, work).await });
+        self.context.parts.tasks.background("back to source", async move { this.work(task, work).await });
     }
 
-    async fn work(&self, layer: Arc<Layer>, work: Work) {
+    async fn work(&self, task: Arc<StoredTask>, work: Work) {
         let event = match work {
             Work::Errand(Errand::Ask { peer, first }) => {
-                let answer = self.ask_to_read(&peer, &layer, first).await;
+                let answer = self.ask_to_read(&peer, &task, first).await;
                 TaskEvent::Answered(peer, answer)
             }
             Work::Errand(Errand::Gather) => {
-                self.gather(&layer).await;
-                TaskEvent::Gathered(self.context.stock(&layer))
+                self.gather(&task).await;
+                TaskEvent::Gathered(self.context.stock(&task))
             }
-            Work::Errand(Errand::TakeSlot) => return self.take_slot(layer).await,
-            Work::Errand(Errand::Recheck) => return self.find_damage(&layer).await,
+            Work::Errand(Errand::TakeSlot) => return self.take_slot(task).await,
+            Work::Errand(Errand::Recheck) => return self.find_damage(&task).await,
             Work::Read { slot: _slot, pieces } => {
                 let (contact, has) =
-                    (Contact::default(), |number: &u32| self.store.has_piece(&layer, *number));
+                    (Contact::default(), |number: &u32| self.store.has_piece(&task, *number));
                 let lacked = Vec::from_iter(pieces.needed.clone().filter(|number| !has(number)));
-                match self.read_again(&layer, pieces, &contact).await {
+                match self.read_again(&task, pieces, &contact).await {
                     Err(failure) if contact.is_unreachable() => TaskEvent::OriginUnreachable(failure),
                     outcome => {
                         // The core backs off after a read that leaves pieces missing. Buffered ones are not, and a piece that was
                         // discarded during the read is no sign that another read would fail.
-                        let stock = self.context.stock(&layer);
+                        let stock = self.context.stock(&task);
                         let is_whole = stock.is_whole || lacked.iter().all(has);
                         TaskEvent::OriginRead(outcome, Stock { is_whole, ..stock })
                     }
                 }
             }
         };
-        self.fetcher().send(Command::Ended(layer, event)).await;
+        self.fetcher().send(Command::Ended(task, event)).await;
     }
 
-    async fn ask_to_read(&self, peer: &Parent, layer: &Layer, first: Option<u32>) -> Consent {
+    async fn ask_to_read(&self, peer: &Parent, layer: &StoredTask, first: Option<u32>) -> Consent {
         let (task, content, address) = (layer.digest(), layer.reference(), &*peer.address);
         if is_local(content) {
             return Consent::Refuses;
@@ -86,32 +86,32 @@ impl Downloader {
     }
 
     /// Of a seekable layer the asker says which pieces it wants.
-    async fn gather(&self, layer: &Arc<Layer>) {
-        if layer.has_spans() {
-            return self.engage(layer).await;
+    async fn gather(&self, task: &Arc<StoredTask>) {
+        if task.has_spans() {
+            return self.engage(task).await;
         }
-        self.context.begin_recheck(layer);
-        self.dedup.look_and_take(layer, Urgency::Now).await;
-        let bits = self.store.present(layer);
+        self.context.begin_recheck(task);
+        self.dedup.look_and_take(task, Urgency::Now).await;
+        let bits = self.store.present(task);
         let missing = (0..bits.len()).filter(|number| !bits.get(*number)).collect();
-        self.complete(layer.clone(), missing).await;
+        self.complete(task.clone(), missing).await;
     }
 
-    async fn take_slot(&self, layer: Arc<Layer>) {
-        let content = layer.reference();
+    async fn take_slot(&self, task: Arc<StoredTask>) {
+        let content = task.reference();
         let (slots, registry, repository) =
             (self.context.reads.slots.back_to_source(content), content.host(), content.repository());
         let (slot, has_waited) = match slots.try_acquire(registry, repository) {
             Some(slot) => (slot, false),
             None => (slots.acquire(registry, repository).await, true),
         };
-        self.fetcher().send(Command::Slot { layer, slot, has_waited }).await;
+        self.fetcher().send(Command::Slot { task, slot, has_waited }).await;
     }
 
     /// Under each of the task's names, until one helps.
     async fn read_again(
         &self,
-        layer: &Arc<Layer>,
+        layer: &Arc<StoredTask>,
         pieces: Reread,
         contact: &Contact,
     ) -> Result<(), OpenFailure> {
@@ -135,16 +135,16 @@ impl Downloader {
     }
 
     /// Hashes all of a task: pieces that the disk has changed are found now, and asked for.
-    async fn find_damage(&self, layer: &Arc<Layer>) {
+    async fn find_damage(&self, task: &Arc<StoredTask>) {
         let _turn = self.hashing_turn().await;
-        let (store, checked) = (self.store.clone(), layer.clone());
+        let (store, checked) = (self.store.clone(), task.clone());
         let files = move || Scrub::begin(&store, &checked)?.check_files();
         if let Ok(Ok(false)) = tokio::task::spawn_blocking(files).await
-            && let Err(error) = self.replace_index(layer).await
+            && let Err(error) = self.replace_index(task).await
         {
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to replace a layer's damaged index");
+            tracing::warn!(layer = %task.digest(), error = chain(&error), "failed to replace a layer's damaged index");
         }
-        let (store, checked) = (self.store.clone(), layer.clone());
+        let (store, checked) = (self.store.clone(), task.clone());
         let check = move || {
             let (mut scrub, mut lost) = (Scrub::begin(&store, &checked)?, Lost::default());
             for number in 0..checked.chunk_count() {
@@ -153,9 +153,9 @@ impl Downloader {
             Ok::<_, StoreError>(lost)
         };
         match on_disk(check).await {
-            Ok(lost) => drop(self.refetch(layer, lost).await),
+            Ok(lost) => drop(self.refetch(task, lost).await),
             Err(failure) => {
-                tracing::warn!(layer = %layer.digest(), error = failure.message, "failed to verify a cached layer");
+                tracing::warn!(layer = %task.digest(), error = failure.message, "failed to verify a cached layer");
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d7y_image::Chunk;
 use d7y_peer_core::policy::{LONGEST_START, REFILL_AFTER, REFILL_LASTS, REFILL_ROUNDS, TURN_CHUNKS};
-use d7y_store::{DiskLag, Layer, Recovered, Scrubbed, StoreError};
+use d7y_store::{DiskLag, Recovered, Scrubbed, StoreError, StoredTask};
 use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
 use super::Downloader;
@@ -34,86 +34,86 @@ impl Downloader {
     /// caller drops it at the read's deadline.
     pub async fn ensure_range(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         range: ByteRange,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
-        let _awake = self.wake(layer).await?;
-        let chunks = layer.chunks_in(range).map_err(unreadable)?;
-        self.ensure_readable(layer, chunks.collect(), ReadKind::Pieces, caller).await
+        let _awake = self.wake(task).await?;
+        let chunks = task.chunks_in(range).map_err(unreadable)?;
+        self.ensure_readable(task, chunks.collect(), ReadKind::Pieces, caller).await
     }
 
     /// The same for the next part of a download that goes on to the end: it is traded with other nodes.
     pub(crate) async fn ensure_next_range(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         part: ByteRange,
         lane: Lane,
     ) -> Result<Brought, FetchError> {
-        let _awake = self.wake(layer).await?;
-        let chunks = layer.chunks_in(part).map_err(unreadable)?;
-        self.ensure_readable(layer, chunks.collect(), ReadKind::Download(lane), None).await
+        let _awake = self.wake(task).await?;
+        let chunks = task.chunks_in(part).map_err(unreadable)?;
+        self.ensure_readable(task, chunks.collect(), ReadKind::Download(lane), None).await
     }
 
     /// Each of the chunks is on the device afterwards, or in the result's `uncached`.
     pub(super) async fn ensure_readable(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         mut missing: Vec<u32>,
         kind: ReadKind,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
         let mut brought = Brought::default();
         loop {
-            let fetch = async |wanted| self.fetcher().ensure_fetched(layer, wanted, kind, caller).await;
-            let more = self.ensure_chunks(layer, missing.clone().into_iter(), fetch).await?;
+            let fetch = async |wanted| self.fetcher().ensure_fetched(task, wanted, kind, caller).await;
+            let more = self.ensure_chunks(task, missing.clone().into_iter(), fetch).await?;
             brought.last_from = more.last_from.or(brought.last_from);
             missing.retain(|number| more.uncached.iter().all(|(uncached, _)| uncached != number));
             brought.uncached.extend(more.uncached);
-            missing.retain(|number| match layer.read_unwritten(*number) {
+            missing.retain(|number| match task.read_unwritten(*number) {
                 Some(data) => {
                     brought.uncached.push((*number, data));
                     false
                 }
-                None => !layer.readable().get(*number),
+                None => !task.readable().get(*number),
             });
             // Another reader may have had a chunk first, so that it was discarded before this one looked.
-            if missing.is_empty() || !layer.has_discarded() {
+            if missing.is_empty() || !task.has_discarded() {
                 return Ok(brought);
             }
         }
     }
 
     /// The chunk table of a layer, which stays in memory for as long as somebody has it. It may have to come from the disk.
-    pub async fn wake(&self, layer: &Arc<Layer>) -> Result<Arc<[Chunk]>, FetchError> {
-        if let Some(held) = layer.held_chunks() {
+    pub async fn wake(&self, task: &Arc<StoredTask>) -> Result<Arc<[Chunk]>, FetchError> {
+        if let Some(held) = task.held_chunks() {
             return Ok(held);
         }
-        let layer = layer.clone();
-        let read = tokio::task::spawn_blocking(move || layer.chunks()).await;
+        let task = task.clone();
+        let read = tokio::task::spawn_blocking(move || task.chunks()).await;
         read.map_err(|_| FetchError::Stopping)?.map_err(unreadable)
     }
 
     /// Makes all of a task readable, none of it before the rest, and no faster than its limit says. Ends when the store refuses a piece,
     /// or when all are written.
-    pub async fn make_whole(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
+    pub async fn make_whole(&self, task: &Arc<StoredTask>, lane: Lane) -> Result<Brought, FetchError> {
         for _ in 0..REFILL_ROUNDS {
-            let is_refill = layer.has_discarded() && !layer.readable().is_full();
+            let is_refill = task.has_discarded() && !task.readable().is_full();
             if is_refill {
                 // The readers that have outrun the disk need the link first.
                 let _ = tokio::time::timeout(REFILL_AFTER, self.store.disk_catches_up()).await;
             }
-            let fetch = Box::pin(self.fetch_missing(layer, lane));
+            let fetch = Box::pin(self.fetch_missing(task, lane));
             // A download that is slow on purpose would keep its turn for hours.
-            let is_slowed = lane == Lane::Background || self.is_rate_limited(layer);
-            let brought = match is_refill && !is_slowed && layer.reference().is_verbatim() {
-                true => self.refills.run(fetch, || layer.readable().count()).await?,
+            let is_slowed = lane == Lane::Background || self.is_rate_limited(task);
+            let brought = match is_refill && !is_slowed && task.reference().is_verbatim() {
+                true => self.refills.run(fetch, || task.readable().count()).await?,
                 false => fetch.await?,
             };
             if brought.uncached.is_empty() {
-                layer.writes_end().await;
+                task.writes_end().await;
             }
-            if !brought.uncached.is_empty() || layer.readable().is_full() || !layer.has_discarded() {
+            if !brought.uncached.is_empty() || task.readable().is_full() || !task.has_discarded() {
                 return Ok(brought);
             }
         }
@@ -121,7 +121,7 @@ impl Downloader {
     }
 
     /// Fetches again what this peer has discarded of a new file: from peers if they have it, and otherwise from the origin.
-    pub(crate) fn refill_after_discards(self: &Arc<Self>, file: &Arc<Layer>) {
+    pub(crate) fn refill_after_discards(self: &Arc<Self>, file: &Arc<StoredTask>) {
         if !(self.config.seed || self.config.background)
             || !file.reference().is_verbatim()
             || file.readable().is_full()
@@ -145,7 +145,7 @@ impl Downloader {
     }
 
     /// The reason why a file is not completely cached, if it is not. The completer reports on the layers of images.
-    pub fn why_incomplete(&self, file: &Layer) -> Option<String> {
+    pub fn why_incomplete(&self, file: &StoredTask) -> Option<String> {
         let cause = match (file.has_discarded(), file.is_writing()) {
             (true, _) => "the disk was too slow for some pieces, and they were not downloaded again yet",
             (false, true) => "pieces wait in memory for the disk",
@@ -156,7 +156,7 @@ impl Downloader {
         (file.reference().is_verbatim() && file.missing_chunks() > 0).then(cause)
     }
 
-    async fn fetch_missing(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
+    async fn fetch_missing(&self, layer: &Arc<StoredTask>, lane: Lane) -> Result<Brought, FetchError> {
         let (all, chunks) = (0..layer.chunk_count(), self.wake(layer).await?);
         let fetch = async |mut wanted: Vec<u32>| {
             let (task, mut brought) = (layer.digest(), Brought::default());
@@ -175,20 +175,20 @@ impl Downloader {
     /// Brings what is missing of these chunks, with `fetch` what is nowhere on this disk.
     pub(super) async fn ensure_chunks(
         &self,
-        layer: &Arc<Layer>,
+        task: &Arc<StoredTask>,
         chunks: impl Iterator<Item = u32>,
         fetch: impl AsyncFnOnce(Vec<u32>) -> Result<Brought, FetchError>,
     ) -> Result<Brought, FetchError> {
-        let missing: Vec<u32> = chunks.filter(|number| !layer.has_data(*number)).collect();
+        let missing: Vec<u32> = chunks.filter(|number| !task.has_data(*number)).collect();
         if missing.is_empty() {
             return Ok(Brought::default());
         }
-        self.dedup.look(layer).await;
+        self.dedup.look(task).await;
         let (here, mut wanted): (Vec<u32>, Vec<u32>) =
-            missing.into_iter().partition(|number| layer.may_be_here(*number));
+            missing.into_iter().partition(|number| task.may_be_here(*number));
         let mut last_from = None;
         if !here.is_empty() {
-            let (lost, reused) = self.recover(layer, here).await;
+            let (lost, reused) = self.recover(task, here).await;
             wanted.extend(lost);
             last_from = reused.then_some(Giver::OtherLayer);
         }
@@ -196,12 +196,12 @@ impl Downloader {
             return Ok(Brought { last_from, ..Brought::default() });
         }
         // After a restart of the peer, containers read from layers that nobody has opened since.
-        self.engage(layer).await;
+        self.engage(task).await;
         fetch(wanted).await
     }
 
     /// Brings those of the chunks that these layers have in the background, in this order and behind those that readers wait for.
-    pub(crate) fn prefetch(self: &Arc<Self>, layers: &[Arc<Layer>], chunks: &[(TaskId, u32)]) {
+    pub(crate) fn prefetch(self: &Arc<Self>, layers: &[Arc<StoredTask>], chunks: &[(TaskId, u32)]) {
         let layers: HashMap<_, _> = layers.iter().map(|layer| (layer.digest(), layer.clone())).collect();
         let exists =
             |(task, number): &&(TaskId, u32)| layers.get(task).is_some_and(|it| *number < it.chunk_count());
@@ -231,39 +231,39 @@ impl Downloader {
     }
 
     /// Fetches what the disk has lost. Data with the urgency of a read: the device may be mounted, and then nobody asks.
-    pub async fn refetch(&self, layer: &Arc<Layer>, lost: Lost) -> Result<(), FetchError> {
+    pub async fn refetch(&self, task: &Arc<StoredTask>, lost: Lost) -> Result<(), FetchError> {
         if !lost.frames.is_empty() {
-            self.fetcher().send(Command::Add(layer.clone(), Interest::Refetch(lost.frames))).await;
+            self.fetcher().send(Command::Add(task.clone(), Interest::Refetch(lost.frames))).await;
         }
         if lost.data.is_empty() {
             return Ok(());
         }
-        layer.write_through();
-        self.engage(layer).await;
+        task.write_through();
+        self.engage(task).await;
         let deadline = self.config.policy().refetch_within();
-        let fetch = self.fetcher().ensure_fetched(layer, lost.data, ReadKind::Pieces, None);
+        let fetch = self.fetcher().ensure_fetched(task, lost.data, ReadKind::Pieces, None);
         tokio::time::timeout(deadline, fetch).await.map_err(|_| FetchError::Deadline)?.map(drop)
     }
 
     /// Replaces a damaged index: from another peer that has the layer, else the layer goes and is opened anew when it is
     /// wanted. False when neither can be done, because it is mounted and nobody else has it.
-    pub async fn replace_index(&self, layer: &Arc<Layer>) -> Result<bool, StoreError> {
-        for parent in self.fetcher().holders(layer.digest()).await {
-            match self.receive_index(&parent.address, layer).await {
+    pub async fn replace_index(&self, task: &Arc<StoredTask>) -> Result<bool, StoreError> {
+        for parent in self.fetcher().holders(task.digest()).await {
+            match self.receive_index(&parent.address, task).await {
                 Ok(()) => return Ok(true),
                 Err(failure) => {
                     tracing::debug!(parent = %parent.address, error = failure.message, "failed to download a layer's or file's index from a parent peer");
                 }
             }
         }
-        let (store, damaged) = (self.store.clone(), layer.clone());
+        let (store, damaged) = (self.store.clone(), task.clone());
         // The process is ending: nothing is dropped.
         tokio::task::spawn_blocking(move || store.drop_damaged(&damaged)).await.unwrap_or(Ok(false))
     }
 
     /// Returns those of the chunks that are not on this disk after all, and true if dedup took any of the rest from another layer.
-    async fn recover(&self, layer: &Arc<Layer>, numbers: Vec<u32>) -> (Vec<u32>, bool) {
-        let (store, known, asked) = (self.store.clone(), layer.clone(), numbers.clone());
+    async fn recover(&self, task: &Arc<StoredTask>, numbers: Vec<u32>) -> (Vec<u32>, bool) {
+        let (store, known, asked) = (self.store.clone(), task.clone(), numbers.clone());
         let recover = move || asked.iter().map(|number| store.recover(&known, *number)).collect::<Vec<_>>();
         let Ok(outcomes) = tokio::task::spawn_blocking(recover).await else { return (numbers, false) };
         let (mut lost, mut reused) = (Vec::new(), false);
@@ -272,8 +272,8 @@ impl Downloader {
                 Ok(Recovered::Here) => {}
                 Ok(Recovered::OtherLayer) => {
                     reused = true;
-                    if layer.has_frame(number) {
-                        self.context.haves.announce(layer.pack(), number);
+                    if task.has_frame(number) {
+                        self.context.haves.announce(task.pack(), number);
                     }
                 }
                 Ok(Recovered::No) | Err(_) => lost.push(number),

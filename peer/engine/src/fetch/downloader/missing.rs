@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use d7y_image::Chunk;
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::HaveGap;
 use d7y_types::TaskId;
 
@@ -24,7 +24,7 @@ type Position = (usize, u32);
 
 pub struct ImageChunks<'a> {
     downloader: &'a Downloader,
-    layers: Vec<(Arc<Layer>, Arc<[Chunk]>)>,
+    layers: Vec<(Arc<StoredTask>, Arc<[Chunk]>)>,
     /// Those of the trace come first.
     order: Vec<Position>,
     traced: usize,
@@ -35,7 +35,7 @@ impl<'a> ImageChunks<'a> {
     /// The `trace` is not trusted. It may repeat chunks, or name some that do not exist.
     pub async fn open(
         downloader: &'a Downloader,
-        incomplete: Vec<Arc<Layer>>,
+        incomplete: Vec<Arc<StoredTask>>,
         trace: Vec<(TaskId, u32)>,
         scope: Scope,
     ) -> Result<Self, FetchError> {

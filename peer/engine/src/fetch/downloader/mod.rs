@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use d7y_peer_core::Event;
 use d7y_peer_core::policy::LONGEST_START;
-use d7y_store::{Layer, Store};
+use d7y_store::{Store, StoredTask};
 use d7y_transfer::{HaveReader, ParentWidth};
 use d7y_types::{Lane, Moment, PackId};
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ impl Downloader {
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + use<>) {
         let (fetcher, commands) = Fetcher::new();
         let context = FetchContext::new(parts, reads, fetcher);
-        reads.store.layers().iter().for_each(|layer| context.announce(layer));
+        reads.store.tasks().iter().for_each(|task| context.announce(task));
         let this = Arc::new(Self {
             config: parts.config,
             context: context.clone(),
@@ -63,23 +63,23 @@ impl Downloader {
             starts_end: Mutex::default(),
         });
         let worker = this.clone();
-        let fetch_loop = FetchLoop::new(context, Box::new(move |layer, work| worker.begin(layer, work)));
+        let fetch_loop = FetchLoop::new(context, Box::new(move |task, work| worker.begin(task, work)));
         (this, fetch_loop.run(commands, parts.seeds.subscribe()))
     }
 
     /// Tells the core that a task is about to be read. Waits only for the loop, and may be cancelled.
-    pub async fn engage(&self, layer: &Arc<Layer>) {
-        self.context.begin_recheck(layer);
-        if self.store.present(layer).is_full() || self.context.engaged.has(layer) {
+    pub async fn engage(&self, task: &Arc<StoredTask>) {
+        self.context.begin_recheck(task);
+        if self.store.present(task).is_full() || self.context.engaged.has(task) {
             return;
         }
-        self.dedup.look(layer).await;
-        self.fetcher().engage(layer.clone(), self.config.background && !self.is_rate_limited(layer)).await;
+        self.dedup.look(task).await;
+        self.fetcher().engage(task.clone(), self.config.background && !self.is_rate_limited(task)).await;
     }
 
     /// A task with a rate limit is fetched only where it is read.
-    pub(crate) fn is_rate_limited(&self, layer: &Layer) -> bool {
-        self.context.reads.rates.portion(layer.digest()).is_some()
+    pub(crate) fn is_rate_limited(&self, task: &StoredTask) -> bool {
+        self.context.reads.rates.portion(task.digest()).is_some()
     }
 
     /// Holds background downloads, copies and flushes back, because the snapshotter says that containers are starting for this long.
@@ -96,19 +96,19 @@ impl Downloader {
     }
 
     /// Whether the fetch loop works on the layer.
-    pub(crate) fn is_engaged(&self, layer: &Arc<Layer>) -> bool {
-        self.context.engaged.has(layer)
+    pub(crate) fn is_engaged(&self, task: &Arc<StoredTask>) -> bool {
+        self.context.engaged.has(task)
     }
 
     /// Tells the scheduler and the connected peers about a task that has just got its index.
-    pub(crate) fn announce(&self, ready: &Arc<Layer>) {
+    pub(crate) fn announce(&self, ready: &Arc<StoredTask>) {
         self.context.announce(ready);
         self.context.haves.announce_all(ready);
     }
 
     /// Fetches the `missing` pieces in the background.
-    pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
-        self.fetcher().complete_in(Lane::Preheat, layer, missing).await;
+    pub async fn complete(&self, task: Arc<StoredTask>, missing: Vec<u32>) {
+        self.fetcher().complete_in(Lane::Preheat, task, missing).await;
     }
 
     /// The numbers of the pieces that arrive from now on.
@@ -122,14 +122,14 @@ impl Downloader {
     }
 
     /// Starts to verify the pieces that were written before the last reboot.
-    pub(crate) fn recheck(&self, layer: &Arc<Layer>) {
-        self.context.begin_recheck(layer);
+    pub(crate) fn recheck(&self, task: &Arc<StoredTask>) {
+        self.context.begin_recheck(task);
     }
 
     /// Verifies those pieces now. After each turn it awaits `rest`, which gets the turn's duration.
     /// A use of the layer meanwhile still starts a recheck at full speed.
-    pub async fn recheck_in_turns<F: Future>(&self, layer: &Arc<Layer>, rest: impl Fn(Duration) -> F) {
-        self.context.recheck(layer, rest).await;
+    pub async fn recheck_in_turns<F: Future>(&self, task: &Arc<StoredTask>, rest: impl Fn(Duration) -> F) {
+        self.context.recheck(task, rest).await;
     }
 
     /// Waits until no other maintenance task hashes stored pieces.
@@ -142,9 +142,9 @@ impl Downloader {
     }
 
     /// Announces the chunks that were copied from other layers, and fetches those that could not be copied.
-    pub async fn duplicates_taken(&self, layer: Arc<Layer>) {
-        self.context.haves.announce_all(&layer);
-        self.fetcher().send(Command::Add(layer, Interest::Recount { background: true })).await;
+    pub async fn duplicates_taken(&self, task: Arc<StoredTask>) {
+        self.context.haves.announce_all(&task);
+        self.fetcher().send(Command::Add(task, Interest::Recount { background: true })).await;
     }
 
     /// The queue of the fetch loop, for the groups that send it commands of their own.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_peer_core::policy::{PARENT_GREETS, SILENT_PARENT};
-use d7y_store::Layer;
+use d7y_store::StoredTask;
 use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
 use d7y_types::Content;
 
@@ -72,13 +72,13 @@ impl Downloader {
 
     /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
     /// damaged.
-    pub(super) async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
-        let signed = self.request_index(from, layer.reference(), KeyKind::MiddleAndEnd).await?;
+    pub(super) async fn receive_index(&self, from: &str, task: &Arc<StoredTask>) -> Result<(), OpenFailure> {
+        let signed = self.request_index(from, task.reference(), KeyKind::MiddleAndEnd).await?;
         let room = self.decoding.room_for(&signed).await;
-        let (this, layer) = (self.context.reads.clone(), layer.clone());
+        let (this, task) = (self.context.reads.clone(), task.clone());
         let repair = move || {
-            this.trust.open(layer.reference(), &signed, &room).map_err(internal)?;
-            this.store.repair_index(&layer, &signed).map_err(internal)
+            this.trust.open(task.reference(), &signed, &room).map_err(internal)?;
+            this.store.repair_index(&task, &signed).map_err(internal)
         };
         tokio::task::spawn_blocking(repair).await.map_err(internal)?
     }

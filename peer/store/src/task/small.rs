@@ -9,7 +9,7 @@ use d7y_image::LayerIndex;
 use d7y_types::Content;
 use rustix::fs::{SealFlags, fcntl_add_seals};
 
-use super::Layer;
+use super::StoredTask;
 use crate::error::StoreError;
 use crate::form::{Form, memory_file};
 use crate::segments::Segments;
@@ -21,7 +21,7 @@ pub(crate) struct Small {
     pub segments: Arc<Segments>,
 }
 
-impl Layer {
+impl StoredTask {
     /// A small file without its piece.
     pub(crate) fn in_memory(
         reference: Content,
@@ -32,10 +32,10 @@ impl Layer {
         let device = Form::in_memory(index).map_err(StoreError::io(&directory))?;
         let signed_bytes = small.signed.len() as u64;
         let bare = Self::new(reference, directory, index.clone(), &small.signed, device);
-        let layer = Self { small: Some(small), ..bare };
-        super::set_zero_chunks(&layer, &index.chunks)?;
-        layer.kept.add(signed_bytes);
-        Ok(layer)
+        let task = Self { small: Some(small), ..bare };
+        super::set_zero_chunks(&task, &index.chunks)?;
+        task.kept.add(signed_bytes);
+        Ok(task)
     }
 
     /// True of a file that lies in a segment once it is whole. It has no [`Self::paths`].

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use d7y_image::Chunk;
 
-use super::Layer;
+use super::StoredTask;
 use crate::error::StoreError;
 use crate::form::memory_file;
 use crate::reference::FrameLocation;
 
-impl Layer {
+impl StoredTask {
     /// Shortens a file's device to the file's length, so that the kernel can pass reads through to it. Blocks.
     ///
     /// Only mounted files are shortened, because releases up to f4b37489 discard such a file as damaged.

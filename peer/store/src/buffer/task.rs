@@ -1,13 +1,13 @@
-//! The state of a [`Layer`]'s chunks that the disk has not taken yet.
+//! The state of a [`StoredTask`]'s chunks that the disk has not taken yet.
 
 use bytes::Bytes;
 use d7y_chassis::clock::now;
 use d7y_peer_core::{BufferedTask, Piece, Place};
 
 use super::backlog::{copy_of, expand};
-use crate::layer::Layer;
+use crate::task::StoredTask;
 
-impl Layer {
+impl StoredTask {
     /// Grows with each chunk that arrives, whether it is written or waits for the disk.
     pub fn progress(&self) -> u32 {
         self.readable().count() + self.backlog.arrivals()

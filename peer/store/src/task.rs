@@ -30,7 +30,7 @@ pub(crate) const RETAINED: &str = "retained";
 pub(crate) const PUBLIC: &str = "public";
 
 #[derive(Debug, Clone)]
-pub struct LayerPaths {
+pub struct TaskPaths {
     pub index: PathBuf,
     pub device: PathBuf,
     pub device_bits: PathBuf,
@@ -38,7 +38,7 @@ pub struct LayerPaths {
 
 /// One layer or file in the store.
 #[derive(Debug)]
-pub struct Layer {
+pub struct StoredTask {
     pack_id: PackId,
     reference: Content,
     directory: PathBuf,
@@ -77,7 +77,7 @@ pub struct Layer {
     pub(crate) reused_bytes: AtomicU64,
 }
 
-impl Layer {
+impl StoredTask {
     /// Opens a layer's directory. When another boot of the machine wrote the bits last, what
     /// they say must be confirmed chunk by chunk.
     pub(crate) fn open(directory: &Path, backlog: Arc<Backlog>) -> Result<Self, StoreError> {
@@ -96,7 +96,7 @@ impl Layer {
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
         let form = |name| Form::open(directory, name, &index.chunks);
         let (device, pack) = (form(DEVICE)?, has_pack.then(|| form(PACK)).transpose()?);
-        let layer = Self {
+        let task = Self {
             bits_damaged,
             pack,
             backlog,
@@ -104,15 +104,15 @@ impl Layer {
             public: at(PUBLIC).exists().into(),
             ..Self::new(reference, directory.to_owned(), index, &signed, device)
         };
-        let chunks = layer.chunks()?;
-        if layer.device.file.metadata().is_ok_and(|found| found.len() == layer.content_bytes) {
-            layer.remove_padding()?;
+        let chunks = task.chunks()?;
+        if task.device.file.metadata().is_ok_and(|found| found.len() == task.content_bytes) {
+            task.remove_padding()?;
         }
-        check_lengths(&layer, &chunks)?;
-        set_zero_chunks(&layer, &chunks)?;
-        let kept = count_kept(&layer, &chunks) + Self::overhead_bytes(signed.len(), chunks.len());
-        layer.kept.add(kept);
-        Ok(layer)
+        check_lengths(&task, &chunks)?;
+        set_zero_chunks(&task, &chunks)?;
+        let kept = count_kept(&task, &chunks) + Self::overhead_bytes(signed.len(), chunks.len());
+        task.kept.add(kept);
+        Ok(task)
     }
 
     /// A task that has its device and nothing else.
@@ -221,8 +221,8 @@ impl Layer {
         self.reused_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn paths(&self) -> LayerPaths {
-        LayerPaths {
+    pub fn paths(&self) -> TaskPaths {
+        TaskPaths {
             index: self.directory.join("index"),
             device: self.directory.join("device"),
             device_bits: self.directory.join("device.bits"),
@@ -359,28 +359,27 @@ impl Layer {
 }
 
 /// Chunks of zeros are holes: readable and shareable from the start.
-fn set_zero_chunks(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
+fn set_zero_chunks(task: &StoredTask, chunks: &[Chunk]) -> Result<(), StoreError> {
     let zeros = || (0u32..).zip(chunks).filter(|(_, c)| c.codec == Codec::Zero).map(|(n, _)| n);
-    for form in layer.forms() {
+    for form in task.forms() {
         if zeros().any(|n| !form.bits.get(n)) {
-            form.bits.set_all(zeros()).map_err(StoreError::io(&layer.directory))?;
+            form.bits.set_all(zeros()).map_err(StoreError::io(&task.directory))?;
         }
     }
     Ok(())
 }
 
 /// Refuses files that end before the data that they should hold.
-fn check_lengths(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
+fn check_lengths(task: &StoredTask, chunks: &[Chunk]) -> Result<(), StoreError> {
     let pack_bytes = |pack: &Form| {
         let is_stored = |n: &u32| pack.bits.get(*n) && chunks[*n as usize].codec != Codec::Zero;
         let last = (0..pack.bits.len()).rev().find(is_stored).map(|n| &chunks[n as usize]);
         last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
     };
-    let pack = layer.pack.iter().map(|pack| (pack, pack_bytes(pack)));
-    for (form, least) in
-        std::iter::once((&layer.device, layer.device_bytes.min(layer.device.end()))).chain(pack)
+    let pack = task.pack.iter().map(|pack| (pack, pack_bytes(pack)));
+    for (form, least) in std::iter::once((&task.device, task.device_bytes.min(task.device.end()))).chain(pack)
     {
-        let path = form.path(&layer.directory);
+        let path = form.path(&task.directory);
         if form.file.metadata().map_err(StoreError::io(&path))?.len() < least {
             return Err(StoreError::Damaged { path, problem: "it is shorter than expected" });
         }
@@ -388,10 +387,10 @@ fn check_lengths(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn count_kept(layer: &Layer, chunks: &[Chunk]) -> u64 {
+fn count_kept(task: &StoredTask, chunks: &[Chunk]) -> u64 {
     let kept = |n: u32, chunk: &Chunk| {
-        let is_data = layer.device.may_have(n) && chunk.codec != Codec::Zero;
-        let is_frame = layer.pack.as_ref().is_some_and(|pack| pack.may_have(n));
+        let is_data = task.device.may_have(n) && chunk.codec != Codec::Zero;
+        let is_frame = task.pack.as_ref().is_some_and(|pack| pack.may_have(n));
         let frame = if is_frame { u64::from(chunk.frame_bytes) } else { 0 };
         frame + if is_data { chunk.bytes() } else { 0 }
     };
