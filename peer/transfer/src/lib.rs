@@ -19,7 +19,7 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets, and its other bits are the server's number for the connection (0: no other may join it) |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request of its opening but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request of its opening but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Signature of its offset and record, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
@@ -38,7 +38,7 @@
 //! | 23 Have | server | chunks that came since, as runs: first number and count, u32 each; no count is 0, and together they are at most 1024 |
 //! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it. With `number` 2, only to a client that named its `zone`: the server is in another zone |
 //! | 25 Following | server | JSON array of peer ids, at most 16 KiB: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
-//! | 26 Seal | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
+//! | 26 Signature | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
 //! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame. Only to a client that named its `relay` |
 //! | 28 SupplyWanted | server | offset and length, u64 each, of a range of the opened layer's blob, which the server cannot read at the registry. `stream` numbers the request, which replaces the one before; a length of 0 only cancels that. With `number` 1 a URL will do. Only to a client that `supplies`, which answers only a certified seed. `number` 2 asks for bytes that the client reads from the registry itself, past its mirrors |
 //! | 29 Batch | server | empty: the next `stream` bytes of frames on this connection are batch `number`, counted from 0 |
@@ -50,7 +50,7 @@
 //! a Frame, 0 means a frame that is always sent as stored, 1 a raw chunk that was not asked for with compression, 2 a raw chunk
 //! as one zstd frame with a content size of at most 1 MiB, and 3 a raw chunk that zstd did not shrink.
 //!
-//! Tickets (`docs/adr/0006`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a
+//! Tickets (`docs/adr/0006`): of a private task a server that asks for them sends no Staged, Signature or Index without one in the Open, and treats a
 //! Bind without one as that of an unknown layer: no bits, no Have, every chunk Missing. A ticket is the BLAKE3 of task and [`Channel`], keyed with the
 //! key of the blob in an Open and with that of the table in a Bind. So it is of no use on another connection.
 //!
@@ -70,7 +70,7 @@
 //! joined connection ends without a Join of number 0, all end.
 //!
 //! Credit: an Open grants 256 KiB. Each Staged frame uses up its bytes, header included, and is begun only while some credit is
-//! left: so no more than a part of one piece goes beyond the grant. A Seal stays behind the pieces before it; no other frame
+//! left: so no more than a part of one piece goes beyond the grant. A Signature stays behind the pieces before it; no other frame
 //! waits for credit. From the first piece on, a client keeps up to 64 MiB granted.
 //! One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!

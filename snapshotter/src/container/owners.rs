@@ -20,7 +20,7 @@ use crate::error::{SnapshotError, blocking};
 use crate::keys::{is_for_all_images, is_unpacking};
 use crate::layers::Mounted;
 use crate::meta::{Chained, RemoteLayer, Snapshot, visible};
-use crate::resolve::{Owners, namespace_of};
+use crate::resolve::{ChainOwners, namespace_of};
 
 impl Containers {
     /// Mounts a chain for a snapshot, every layer of it the one that its chain id means.
@@ -103,7 +103,7 @@ impl Containers {
     }
 
     /// Those of each chain id in the snapshot's namespace; nothing where that cannot be found out.
-    pub(super) async fn owners(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<Owners> {
+    pub(super) async fn owners(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<ChainOwners> {
         let (Some(resolver), Some(namespace)) = (&self.parts.resolver, namespace_of(key)) else {
             return Vec::new();
         };
@@ -130,8 +130,8 @@ impl Containers {
 
 /// The claims of which one has to be proven; none where the row's own is undisputed. What containerd unpacks on a layer stays for images
 /// to come, so it `needs_proof` in any case.
-fn in_doubt(own: &RemoteLayer, owners: Owners, needs_proof: bool) -> Vec<RemoteLayer> {
-    let (chain_id, Owners { images, are_all }) = (own.chain_id, owners);
+fn in_doubt(own: &RemoteLayer, owners: ChainOwners, needs_proof: bool) -> Vec<RemoteLayer> {
+    let (chain_id, ChainOwners { images, are_all }) = (own.chain_id, owners);
     let is_sure = are_all && !images.is_empty() && !needs_proof;
     let claim = |image: crate::resolve::Image| {
         let layer = image.layers[image.position(chain_id)?].clone()?;

@@ -22,4 +22,4 @@ pub use labels::{Hints, SNAPSHOT_REF, namespace_of, split_reference};
 pub(crate) use resolver::{
     CONFIG_LABEL, MANIFEST_LABEL, MAX_DOCUMENT_BYTES, SNAPSHOTTER, SOURCE_LABEL, UNPACKED_LABEL,
 };
-pub use resolver::{Image, Owners, Resolver, Source, Unresolved};
+pub use resolver::{ChainOwners, Image, Resolver, Source, Unresolved};

@@ -60,7 +60,7 @@ impl Image {
 
 /// The images of a namespace that claim one chain id.
 #[derive(Debug, Default)]
-pub struct Owners {
+pub struct ChainOwners {
     /// The most recent first.
     pub images: Vec<Image>,
     /// There is no other: none that was built here, that is not understood, or that was not looked at.
@@ -186,11 +186,15 @@ impl Resolver {
     }
 
     /// The claimants of each chain id.
-    pub async fn owners(&self, namespace: &str, wanted: &[Sha256Digest]) -> Result<Vec<Owners>, Unresolved> {
+    pub async fn owners(
+        &self,
+        namespace: &str,
+        wanted: &[Sha256Digest],
+    ) -> Result<Vec<ChainOwners>, Unresolved> {
         let mut blobs = self.content.list(namespace, Some(CONFIG_LABEL), u64::MAX).await?;
         blobs.sort_by_key(|blob| std::cmp::Reverse(blob.updated));
         let are_all = blobs.len() <= MAX_SEARCHED;
-        let mut found: Vec<_> = wanted.iter().map(|_| Owners { images: Vec::new(), are_all }).collect();
+        let mut found: Vec<_> = wanted.iter().map(|_| ChainOwners { images: Vec::new(), are_all }).collect();
         for blob in blobs.iter().take(MAX_SEARCHED) {
             let Some(owned) = self.owned_by(namespace, blob).await? else {
                 found.iter_mut().for_each(|found| found.are_all = false);

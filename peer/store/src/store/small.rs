@@ -29,7 +29,7 @@ pub struct Page {
 }
 
 impl Store {
-    /// The task, also where it is at rest in a segment: then it is read and verified, and [`Self::layer`] has it for a while.
+    /// The task, also where it is at rest in a segment: then it is read and verified, and [`Self::task`] has it for a while.
     pub fn load(&self, task_id: TaskId) -> Result<Option<Arc<StoredTask>>, StoreError> {
         if let Some(task) = self.task(task_id) {
             return Ok(Some(task));
