@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::uncached::forget_cached;
 
 /// A set of chunk numbers, most often kept in a file: bit `n % 8` of byte `n / 8`, and behind these bytes all of them once
-/// more. A bit counts at the next start where both copies have it ([`crate::claims`]): a flip in one makes none.
+/// more. A bit counts at the next start where both copies have it ([`crate::unverified`]): a flip in one makes none.
 ///
 /// Other processes read the file, so a byte is written only after the data that it vouches for.
 #[derive(Debug)]
