@@ -26,7 +26,7 @@ pub async fn check(settings: &Settings) -> Option<Check> {
         &settings.peer_file,
         "d7y setup  # or raise the volume's throughput; for the chart, see docs/how-to/sizing.md",
     );
-    Some(to_check(&status.disk?.into(), faster_disk))
+    Some(to_check(&status.disk?, faster_disk))
 }
 
 fn to_check(disk: &DiskView, fix: Fix) -> Check {
