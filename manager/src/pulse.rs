@@ -1,7 +1,7 @@
-//! The manager's pulse with its database, and what peers are told from.
+//! The manager's heartbeat with its database. `Pulse` holds its state, and `Roster` the data that peers are given.
 //!
-//! One write a second winds the database's clock on. While it fails the manager is unhealthy, nobody counts as silent who was
-//! not before, and peers are told what was read last.
+//! One write per second (`beat`) advances the database's clock. While that write fails, the manager is unhealthy, no further member
+//! counts as silent, and peers get the data that was read last.
 
 mod beat;
 

@@ -1,4 +1,6 @@
-//! The decision core, and the outboxes of those who are connected.
+//! `Hub` connects the decision core to the sessions: it applies their events, and puts the actions into each `Member`'s outbox.
+//!
+//! `placement` passes the manager's orders and queries to peers. `Readiness` tells peers whether to give this scheduler tasks.
 
 mod placement;
 mod readiness;

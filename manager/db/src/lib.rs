@@ -1,13 +1,10 @@
-//! What the manager remembers, and the only SQL of d7y.
+//! The manager's stored state, and all SQL of d7y.
 //!
-//! [`Database`] is one embedded SQLite file, or a server that several managers share ([`Location`]). Everything
-//! that must survive the manager is a row: clusters and who
-//! keeps alive in them, users and their tokens, jobs with their layers and placements. A job is carried on by whoever
-//! holds its lease ([`Database::claim`]), so that a restart, or another replica, goes on where the last one was killed.
-//! Secrets are sealed with a key that does not lie in the database ([`Vault`]); tokens and passwords are kept as hashes.
+//! [`Database`] is one embedded SQLite file, or a server that several managers share ([`Location`]). It holds clusters and their members,
+//! users and tokens, and jobs. The manager that holds a job's lease ([`Database::claim`]) runs the job, so another replica can resume it.
+//! [`Vault`] encrypts secrets with a key that is not in the database. Tokens and passwords are stored as hashes.
 //!
-//! It reads no clock: callers say what time it is. What the wall's clock says is for people; what is decided by time is
-//! decided by clocks that only go forward.
+//! The crate reads no clock: callers pass the time. Wall-clock time is only shown to users, and decisions use monotonic clocks.
 
 mod activity;
 mod audits;

@@ -1,8 +1,10 @@
-//! What people, the CLI and Harbor see of the manager: JSON over HTTP.
+//! The manager's REST API, for the console, the CLI and Harbor.
 //!
-//! The shapes are those of Dragonfly's Open API where it has them, so that its clients work: whole numbers as ids, times
-//! in RFC 3339, lists as bare arrays with `page`, `per_page` and a `Link` header. Nothing is answered to anybody unless
-//! [`routes`] says who may ask.
+//! `routes` lists each `Route` with the permission that it needs, and `access` checks the `Caller` against it. Each resource has a file
+//! of handlers, from whose types `document` derives the OpenAPI document. `audit` records changes, and failures are `ApiError`s.
+//!
+//! The formats follow Dragonfly's Open API, so that its clients work: integer ids, times in RFC 3339, and lists as bare arrays with
+//! `page`, `per_page` and a `Link` header.
 
 mod access;
 mod applications;

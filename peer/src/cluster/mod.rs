@@ -1,4 +1,7 @@
-//! The control plane: the sessions with the schedulers, and what the manager says.
+//! The peer's client of its schedulers and its manager.
+//!
+//! `Control` starts it. Each address in the `SchedulerList` gets a `SchedulerLink`, which runs a session and writes its state to the
+//! `Roster`. The `Router` turns those states into the routes of tasks. `Gossip` can choose the schedulers instead of a manager.
 
 mod addresses;
 mod context;

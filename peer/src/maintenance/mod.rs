@@ -1,4 +1,8 @@
-//! Unprompted upkeep of the store: damage is found and mended.
+//! The peer's background tasks, most of which maintain the store.
+//!
+//! `Scrubber` finds and repairs corrupt chunks, `reboot` verifies the data from before a reboot, and `written` handles failed disk writes.
+//! `dedup` copies chunks from other layers, and `erofs_cache` offers whole layers to containerd's erofs snapshotter.
+//! `memory` updates the memory budget, and `load` measures the CPU use for load shedding.
 
 pub mod dedup;
 pub mod erofs_cache;

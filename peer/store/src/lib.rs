@@ -1,9 +1,9 @@
-//! The node's chunks on disk.
+//! The node's chunks on disk. [`Store`] has a [`StoredTask`] for each layer or file, and a [`Staging`] for each that has no index yet.
 //!
 //! ```text
 //! <directory>/format                 version of this layout
 //! <directory>/layers/<sha256 hex>/   one directory per layer, complete once it has this name
-//!     index                          the sealed layer index
+//!     index                          the signed layer index
 //!     device                         sparse; uncompressed chunks, what the kernel reads
 //!     device.bits                    which chunks of the device are valid, twice
 //!     pack                           sparse; frames as they travel, what other peers read
@@ -26,7 +26,7 @@
 //! While the disk is behind, verified chunks wait in the write buffer. They can be read and uploaded from there, and have no bit yet.
 //!
 //! Order of writes: data, then the bit. The page cache keeps both over a kill of the process. After a crash of the
-//! machine the bits may be ahead of the data, so the first open in a new boot sets them aside as claims; a chunk counts
+//! machine the bits may be ahead of the data, so the first open in a new boot sets them aside as unverified; a chunk counts
 //! again once it is hashed ([`StoredTask::recheck`]), when a reader wants it or at its turn.
 //! A disk may refuse what the page cache has taken: [`StoredTask::write_out`] tells.
 //! One process owns a store; others may read `device` and `device.bits` of it, which change only from 0 to 1 as long as

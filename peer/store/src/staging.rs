@@ -1,3 +1,7 @@
+//! [`Staging`] holds the pieces of a task that has no index yet. All staged tasks share the store's `StagingArea`.
+//!
+//! `write` stores a piece, directly or through the write buffer. `settle` turns the staged files into those of a stored task.
+
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -1,3 +1,7 @@
+//! [`Store`] holds all tasks of a peer. Its methods block on disk I/O.
+//!
+//! `commit` stages a task, and commits it with its index. `small` keeps small files in segments, and `Scratch` is temporary space.
+
 use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;

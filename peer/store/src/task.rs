@@ -1,3 +1,7 @@
+//! [`StoredTask`] is one layer or file in the store: its index, its data, and the bits that say which chunks are valid.
+//!
+//! `ChunkWriter` writes and withdraws chunks, and `Recheck` verifies them after a reboot. `Small` keeps a small file in memory while in use.
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

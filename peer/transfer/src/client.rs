@@ -1,3 +1,8 @@
+//! The client's side of the piece protocol.
+//!
+//! [`OpenStream`] sends one Open, and returns the server's answers up to the index. [`Client`] queues requests for chunks, and its
+//! [`Connection`] sends them and turns the answers into [`Event`]s. `answers` checks each answer against the requests.
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,21 @@
-//! The piece protocol between peers: framed, over TCP and TLS or any other [`Wire`].
+//! The piece protocol, by which peers send each other indexes and chunks over TCP, TLS or any other [`Wire`].
 //!
-//! A connection either *opens* one task at a time (pieces as they are made, then the sealed index) or *fetches* pieces of
-//! several. Either way the client speaks first: its Hello, then the server's, then requests. A server answers
-//! a Hello of another version with its own and closes. Whoever sends anything that this page does not allow is cut off.
+//! This crate only moves bytes: `peer/core` chooses the parents and pieces, and `peer/engine` verifies and stores them.
+//! A *task* is a layer or a file, and its *index* lists its chunks, which are also called pieces. A connection has one of two uses:
+//!
+//! 1. A client without the index *opens* the task with an [`OpenStream`]. The server gets a [`Feed`] from its [`Provider`], and sends
+//!    progress, a file's pieces as they arrive, and then the signed index. [`OpenPool`] keeps the connection for the next opening.
+//! 2. A client with the index *fetches* chunks through a [`Client`] and its [`Connection`]. It binds each task to a stream number, learns
+//!    which chunks the server holds, and requests them. The answers arrive as [`Event`]s.
+//!
+//! [`serve`] runs the server. It queues answers by [`Lane`], so that a container's read overtakes bulk data. A [`Throttle`] limits a rate,
+//! [`ParentWidth`] adds connections while they raise the rate, and a [`Ticket`] proves access to private content. Through a [`Supplier`],
+//! a seed gets a blob from a client if only that client can read the registry.
+//!
+//! # Wire format
+//!
+//! The client sends its Hello, the server answers with its own, and requests follow. A server closes after its Hello if the versions
+//! differ. Either side closes the connection when it receives anything that this page does not allow.
 //!
 //! Every frame has a header of 16 bytes, integers little-endian:
 //!
@@ -29,7 +42,7 @@
 //! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range; 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
 //! | 10 Join | both | see below. `number` 1 asks to join the connection that `stream` numbers, with a proof of 32 bytes, or accepts that. `number` 0, empty, asks to leave, or refuses or ends the join |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a piece of a file that is still being read |
-//! | 17 Index | server | a part of the sealed index |
+//! | 17 Index | server | a part of the signed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
 //! | 19 Failed | server | UTF-8 sentence of at most 4 KiB; `number` is a [`FailureCode`]; with `stream` 1 the task is private, and the Open had no ticket for it |
 //! | 20 Frame | server | the frame of chunk `number` |

@@ -1,3 +1,8 @@
+//! The server's side of the piece protocol.
+//!
+//! [`serve`] runs one task for each connection. After the Hellos, the first request decides whether the connection opens a task, fetches
+//! chunks or joins another connection. A `Connection` reads requests, asks the [`Provider`], and queues the answers in its `Lanes`.
+
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Wire contracts: the scheduler session, the manager, the node's local socket, containerd's snapshotter plugin.
+//!
+//! The messages and services are generated from the protobuf files. `convert` translates between them and the types of `d7y-types`.
+//! On a server, `allowance::Allowance` limits the memory of one host's messages, and `gate::Gated` the requests that are read at once.
 #![allow(clippy::too_many_lines, reason = "generated code")]
 
 pub mod allowance;

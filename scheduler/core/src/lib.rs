@@ -8,8 +8,8 @@
 //! - The *origin lease* of a task belongs to one peer: the one that reads the layer from its registry while
 //!   nobody holds it whole. Seeds come first, by rendezvous hash, then nodes in the order of asking. The lease
 //!   stays where it is until its holder goes, fails, does not begin, or hands it over ([`task`]).
-//! - A seed that two peers got nothing from, or whose heirs have read two tasks, is *sick* for a while: tasks that it has not begun go to other seeds, as long as
-//!   there is one ([`sickness`]).
+//! - A seed that two peers got nothing from, or whose heirs have read two tasks, is *unhealthy* for a while: tasks that it has not begun go to other seeds, as long as
+//!   there is one (`seed_health`).
 //! - A peer that two hosts have caught lying is in *quarantine* for a while: it gets no lease, and is a parent only where nobody else has the task
 //!   whole ([`quarantine`]).
 //! - In a cluster with several *zones* ([`topology`]), parents come from the opener's own zone, and a few nodes import the task ([`zoned`]).

@@ -1,3 +1,7 @@
+//! [`Scheduler`] holds the peers and tasks of one cluster, and turns each event into actions.
+//!
+//! `assign` chooses parents and the holder of the origin lease. `complaints` handles peers' reports about each other, and `zones` their zones.
+
 mod assign;
 mod complaints;
 mod zones;

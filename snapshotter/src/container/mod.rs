@@ -1,6 +1,6 @@
 //! Starts containers: mounts an image's layers below a writable snapshot.
 //!
-//! `calls` has containerd's calls. Each mounts its chain through `claims`, which verifies whose layers they are, and `unpack`, which
+//! `Containers` answers containerd's `calls`. Each mounts its chain through `owners`, which verifies whose layers they are, and `unpack`, which
 //! has containerd unpack what cannot be lazy. `copy` turns the layers of an image with 32-bit programs into ordinary ones.
 //! `access` checks a private image's login, and `guest_mounts` adapts the result to a
 //! virtual machine. `direct_mounts` prepares faster mounts for the next container.

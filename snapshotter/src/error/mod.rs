@@ -1,3 +1,5 @@
+//! [`SnapshotError`] says why an operation failed. `UnpackError`, `ModelError` and `VmError` cover unpacking, image volumes and VMs.
+
 mod vm;
 
 use std::io;

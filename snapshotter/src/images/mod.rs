@@ -1,4 +1,6 @@
 //! Keeps the node's images: tells the peer which layers they have, completes them, and cleans up after their removal.
+//!
+//! `Images` is the owner. `Blobs` gives layers to containerd, `sources` finds other sources of a layer, and `cleanup` frees unused ones.
 
 pub mod blobs;
 mod cleanup;

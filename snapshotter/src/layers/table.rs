@@ -1,3 +1,5 @@
+//! [`Layers`] is the table of mounted layers. `chain` mounts the `ChainLayer`s of one image, from the bottom up.
+
 mod caching;
 mod chain;
 

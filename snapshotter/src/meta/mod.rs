@@ -1,7 +1,7 @@
-//! What snapshots exist: containerd's snapshot metadata, durable before every reply.
+//! `Store` keeps containerd's snapshot metadata, and makes each change durable before the reply.
 //!
 //! The rows live in one redb file and, all of them, in memory: reads never touch the disk. Each has a copy in a file of
-//! its own, from which a damaged or older database is mended when it is opened. Numeric ids are never used twice, so a
+//! its own, from which a damaged or older database is repaired when it is opened. Numeric ids are never used twice, so a
 //! directory without a row is garbage, unless its number was never given out: then the database is not the one of its time
 //! (`snapshots::unknown`).
 

@@ -1,4 +1,6 @@
 //! Access traces: records them for the peer, which prefetches by them, and reads them into the page cache.
+//!
+//! `Prefetcher` is the owner. `traces` records the chunks that a starting container reads, and `page_cache` replays an image's trace.
 
 mod page_cache;
 mod traces;

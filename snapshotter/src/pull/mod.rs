@@ -1,4 +1,4 @@
-//! Pulls an image: decides for each layer whether it is lazy, or left to containerd. Nothing is downloaded here.
+//! `Puller` decides for each layer of a pull whether it is lazy, or left to containerd. Nothing is downloaded here.
 //!
 //! [`crate::resolve`] finds the layer's image. The image is announced to the peer, and the peer opens the layer.
 

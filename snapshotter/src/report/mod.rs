@@ -1,4 +1,6 @@
 //! Reports starts and images: the views of `d7y status` and `d7y why`, the console's data, and spans.
+//!
+//! `Reporter` builds an `ImageView` for each lazy image, a `LeftView` for layers left to containerd, and a `StartView` for each start.
 
 mod cold_starts;
 pub mod images;

@@ -1,4 +1,4 @@
-//! Which image a layer belongs to, and where its bytes are to be had.
+//! `Resolver` finds the `Image` that a layer belongs to, and the `Source` of its bytes.
 //!
 //! Labels may name the manifest; if they do not, the image is looked up by its chain id. In every case the manifest
 //! and the config come out of containerd's content store, in the caller's namespace: that they are there proves

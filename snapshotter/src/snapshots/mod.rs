@@ -1,4 +1,6 @@
 //! The directories of snapshots, and the overlay mounts that containerd is given for them.
+//!
+//! `Snapshots` is the owner. `upper` creates a snapshot's directory, `overlay` makes the mounts of a `Stack`, and `IdMaps` maps file owners.
 
 pub mod id_maps;
 pub mod overlay;

@@ -1,4 +1,6 @@
-//! The manager's REST API.
+//! The client of the manager's REST API. The flags in `At` name the manager and the user, and `Api` sends the requests.
+//!
+//! `Refused` is the manager's error response. `kubernetes` reaches the manager through the Kubernetes API server's proxy.
 
 pub mod kubernetes;
 

@@ -1,4 +1,7 @@
-//! The kinds of origins. Each lists files, and says for one of them which URL the peer is to read.
+//! Turns a URL into a list of files, for `d7y get`, `d7y mount` and `d7y preheat`.
+//!
+//! [`Source`] has a variant for each kind of origin, such as a hub's `Repository` or a `Bucket`. It lists the files (`Found`), and gives for
+//! each one the `Download` that the peer reads. `pinned` fixes the versions of files that are read later, and `Located` renews a signed URL.
 
 #[macro_use]
 mod notices;

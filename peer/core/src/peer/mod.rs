@@ -1,7 +1,7 @@
-//! One peer's decisions, behind one door.
+//! [`Core`] makes one peer's decisions: it takes an [`Event`] and returns [`Action`]s.
 //!
-//! A task passes through the files of this module in their order: `tables` comes by its table, `reads` and `downloads` note what is wanted of it,
-//! `parents` keeps the links and asks for pieces, `origin` sees to those that nobody holds.
+//! A task passes through the files in this order. `tables` gets its chunk table through an `Opening`. `reads` and `downloads` record the
+//! wanted pieces, `parents` requests them over the `Links`, and `origin` handles those that no peer holds. All stages share the `Agenda`.
 
 pub(crate) mod action;
 mod agenda;

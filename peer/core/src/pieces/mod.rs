@@ -1,4 +1,7 @@
 //! The planner's view of one task, and of one parent.
+//!
+//! `Pieces` has the `PieceState` of a task's pieces, and `Parent` the `Window` that limits the bytes in flight from one parent.
+//! `SequentialRuns` sizes the read-ahead, `Hedged` lists the pieces requested from a second parent, and `Unheld` those that no parent holds.
 
 mod blocks;
 pub(crate) mod bulk;

@@ -1,4 +1,4 @@
-//! Decides who may have private content (`docs/adr/0006`, `docs/adr/0006`).
+//! Decides who may have private content (`docs/adr/0006`).
 //!
 //! A task counts as private until it is known to need no login. [`Access`] asks origins, and remembers their answers. The rules for
 //! each kind of requester have one file:

@@ -1,4 +1,6 @@
 //! The errors of all origins, and which of them are retried.
+//!
+//! [`OriginError`] says why a read failed. `answer` gives each failed request a `Verdict`, which depends on the `Speaker` that answered.
 
 mod answer;
 mod credentials;

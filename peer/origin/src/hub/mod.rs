@@ -1,7 +1,7 @@
-//! Hubs of models that speak as Hugging Face's does (<https://huggingface.co/docs/hub/api>), and the files of ModelScope.
+//! Model hubs with Hugging Face's API (<https://huggingface.co/docs/hub/api>), and the files of ModelScope.
 //!
-//! The hub says who may have a file, and where its bytes are: for a large one at a signed URL that opens nothing else. Only that
-//! URL goes to other peers; the user's token goes to the hub alone.
+//! [`Hub`] asks the hub whether the user may read a file, and where it is. A large file has a signed URL that is valid only for it.
+//! Other peers get only that URL, and only the hub gets the user's token. `Snapshot` describes a repository at one commit.
 
 pub(crate) mod name;
 pub(crate) mod pages;

@@ -1,4 +1,7 @@
 //! From an image's name to its layers: index, manifest and config, each checked against its digest.
+//!
+//! `Origin::image` resolves an `ImageName` for a `Platform` to an `Image`. `artifact` lists the files of an OCI artifact.
+//! `published` and `soci` find the layer indexes that a registry stores beside an image.
 
 mod artifact;
 pub(crate) mod documents;

@@ -1,4 +1,7 @@
 //! Sends single requests: connections, TLS, proxies, budgets, time limits and redirects.
+//!
+//! `Transport` sends an `Ask` and returns a `Reply`, within the host's connection limit. `Reach` restricts the addresses that it connects to,
+//! and `redirect` decides which hosts see a credential. `RetryPolicy` counts the time and the attempts that a read has left.
 
 pub mod addresses;
 mod bounded;

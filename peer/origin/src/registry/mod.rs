@@ -1,4 +1,7 @@
 //! OCI registries (distribution specification 1.1): their mirrors, logins and blobs.
+//!
+//! A `Route` orders the `Endpoint`s of one read: the mirrors, then the registry. `Fetcher` makes one request with its authentication and
+//! redirects, using a `Login` from the `CredentialStore` and the cached `Tokens`. `BlobStream` delivers a blob's bytes.
 
 pub mod authorization;
 pub mod blob;

@@ -1,3 +1,7 @@
+//! `Tokens` exchanges credentials for a registry's bearer tokens (`service`), and caches them for each `Target` until they expire.
+//!
+//! `early` logs in before the first request to a private repository. `PullLogin` keeps a pull's login while its image is incomplete.
+
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

@@ -1,4 +1,6 @@
 //! Origins with directories: mounted paths, WebHDFS, FTP and SFTP.
+//!
+//! A `TreeUrl` is the canonical URL of a path. `TreeClient` lists and reads it through `disk`, `webhdfs`, `ftp` or `sftp`.
 
 pub mod client;
 pub mod disk;

@@ -1,7 +1,7 @@
 //! [`Budget`]: how much the store may keep, and what it evicts to stay within that.
 //!
 //! `evict` keeps the limits on bytes and tasks, `images` the part of the disk that must stay free, and `quotas` each application's limit.
-//! `fit` decides whether content fits beside the claims in `holds`. `preheats` and `pins` make the claims of preheats.
+//! `fit` decides whether content fits beside the tasks in `holds`. `preheats` and `pins` make the holds of preheats.
 //! `reservations` lists the space that `admit` has set aside for downloads in progress.
 
 pub(crate) mod admit;

@@ -1,3 +1,7 @@
+//! [`LocalClient`] makes calls to the node's peer. Its clones share one connection.
+//!
+//! `Driver` owns that connection and the calls that wait for an answer. `files` and `images` have the calls about files and layers.
+
 mod driver;
 pub(crate) mod files;
 mod images;

@@ -1,4 +1,6 @@
 //! Ids, digests and ranges that every part of d7y shares. No I/O, no clock.
+//!
+//! [`Content`] names a layer ([`LayerRef`]) or a file ([`FileRef`]), and [`PackId`] a task with one chunk table. [`Lane`] is a request's urgency.
 
 mod address;
 mod budget;

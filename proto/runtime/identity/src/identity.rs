@@ -1,3 +1,7 @@
+//! [`Identity`] holds a daemon's certificate and the authority that it trusts. [`Caller`] is the other side of an accepted connection.
+//!
+//! `issued` makes and keeps the certificates that the manager issues to joined hosts.
+
 mod issued;
 
 use std::io;

@@ -1,4 +1,4 @@
-//! The door by which a host gets its certificate: on the manager's gRPC port, for who offers the ALPN `d7y-join/1` (RFC 7301).
+//! The endpoint at which a host gets its certificate: the manager's gRPC port, for clients that offer the ALPN `d7y-join/1` (RFC 7301).
 //!
 //! The manager shows its certificate and asks for none, since the host has none yet, or an expired one. The host sends one
 //! [`Application`], signed with its key over this connection's exporter value (RFC 8446, 7.5), and gets one answer. Each is a length

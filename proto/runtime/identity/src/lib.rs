@@ -1,4 +1,4 @@
-//! Who speaks on the ports between d7y's daemons: TLS 1.3 (RFC 8446), both sides known.
+//! Mutual TLS 1.3 (RFC 8446) between d7y's daemons. Each daemon connects and accepts through its [`Identity`].
 //!
 //! A cluster has one secret, of which its authority is made. A daemon whose host has the secret makes its own certificate. Other hosts
 //! [`join`] with a token: they have a key of their own, for which the manager issues short-lived certificates, until it revokes the
@@ -15,7 +15,7 @@
 //! Whoever connects checks the name of the port's component, whoever serves the names that a request needs ([`Caller::may_act_as`]).
 //! The secret's file also names the keys by which the cluster's seeds sign layer indexes.
 //!
-//! An authority of one's own takes the place of the secret by three files. Why all this is so: `docs/adr/0010` and `docs/adr/0010`.
+//! An authority of one's own takes the place of the secret by three files. `docs/adr/0010` gives the reasons.
 
 mod cluster_file;
 mod component;

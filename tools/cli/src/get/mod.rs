@@ -1,7 +1,9 @@
 //! `d7y get`: files, models and objects through the swarm.
 //!
-//! `source` turns what is asked for into URLs of HTTP servers. This node's peer does the work (`transfer`), and keeps what has come when
+//! `d7y-sources` turns the arguments into the URLs of files. This node's peer does the work (`transfer`), and keeps what has come when
 //! this command is killed. Where there is no peer, or it cannot take a file, the origin is read as curl would (`direct`).
+//!
+//! Both ways write to a `Draft`, which becomes the `Target` when it is complete. `many` handles directories, repositories and lists.
 
 mod ahead;
 mod args;

@@ -1,4 +1,7 @@
 //! containerd on this host: where it is, the settings with which it finds d7y, and its images.
+//!
+//! `Layout` finds containerd and the kubelet. `Stanza` has d7y's settings, which `Installation` or `DropIn` writes and `Record` remembers.
+//! `Api` calls containerd, `images` finds the images that cannot start with the current snapshotter, and `repair` fixes them.
 
 mod api;
 pub mod config_path;

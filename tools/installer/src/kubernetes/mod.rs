@@ -1,4 +1,6 @@
 //! `d7y kubernetes`: the steps that the Helm chart's Jobs run, and the objects that they share with `d7y node`.
+//!
+//! `secret` generates the release's Secret, and `uninstall` waits for the agents to uninstall. `release` has the shared objects.
 
 pub mod host;
 pub mod release;

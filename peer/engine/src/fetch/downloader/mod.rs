@@ -1,6 +1,6 @@
 //! [`Downloader`], the owner of the fetch loop and of the searches for chunks on this disk.
 //!
-//! `bring` and `reread` serve readers, and `missing` pods that wait for an image. `refills` queues the files with discarded pieces.
+//! `ensure` and `reread` serve readers, and `missing` pods that wait for an image. `refills` queues the files with discarded pieces.
 //! `back_to_source` runs the core's errands for chunks that no peer has, and `requests` has their requests to other peers.
 
 mod back_to_source;
