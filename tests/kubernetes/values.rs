@@ -272,6 +272,33 @@ fn only_data_without_a_volume_keeps_a_node_from_draining() {
 }
 
 #[test]
+fn settings_that_name_a_default_directory_get_a_volume_there() {
+    let Some(program) = crate::tool("helm") else { return };
+    let state = "scheduler.config.cluster.stateFile=/var/lib/d7y/cluster.json";
+    let own = "scheduler.extraVolumes[0].name=own,scheduler.extraVolumes[0].emptyDir.medium=Memory,\
+        scheduler.extraVolumeMounts[0].name=own,scheduler.extraVolumeMounts[0].mountPath=/var/lib/d7y";
+    let variable = "scheduler.extraEnv[0].name=D7Y_SCHEDULER__CLUSTER__STATE_FILE,\
+        scheduler.extraEnv[0].value=/var/lib/d7y/cluster.json";
+    let none = "scheduler.extraVolumes=null,scheduler.extraVolumeMounts=null";
+    let directory = "manager.config.directory=/var/lib/d7y/manager";
+    for (daemon, values, path, empty_dirs) in [
+        ("scheduler", state, "/var/lib/d7y", 1),
+        ("scheduler", &format!("{state},{none}"), "/var/lib/d7y", 1),
+        ("scheduler", variable, "/var/lib/d7y", 1),
+        ("scheduler", &format!("{state},{own}"), "/var/lib/d7y", 1),
+        ("scheduler", "scheduler.config.cluster.stateFile=/run/d7y/cluster.json", "/run/d7y", 1),
+        ("manager", &format!("{directory},manager.database.existingSecret=database"), "/var/lib/d7y", 1),
+        ("manager", directory, "/var/lib/d7y", 0),
+        ("seed", "seed.config.store.directory=/var/lib/d7y/store", "/var/lib/d7y", 0),
+    ] {
+        let command = format!("template d7y --show-only templates/{daemon}.yaml");
+        let rendered = helm(&program, &command, values).unwrap();
+        assert_eq!(rendered.matches(&format!(r#""mountPath":"{path}""#)).count(), 1, "{values}");
+        assert_eq!(rendered.matches(r#""emptyDir""#).count(), empty_dirs, "{values}");
+    }
+}
+
+#[test]
 fn node_cidrs_do_not_lock_the_nodes_out_under_cilium() {
     let Some(program) = crate::tool("helm") else { return };
     let [dataplane, cilium] = ["", ",cilium.io/v2/CiliumNetworkPolicy"]

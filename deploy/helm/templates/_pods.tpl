@@ -189,7 +189,16 @@ and annotations. `kubectl drain` and the cluster autoscaler keep pods that have 
 {{- $values := get .root.Values .name -}}
 {{- $ca := ternary "" (.root.Values.registryCA | default "") (eq .name "scheduler") -}}
 {{- $mounts := concat (.mounts | default list) ($values.extraVolumeMounts | default list) }}
-{{- $volumes := $values.extraVolumes | default list -}}
+{{- $volumes := $values.extraVolumes | default list }}
+{{- /* The root file system is read-only, and settings may name the daemons' default directories. */}}
+{{- range $name, $path := dict "d7y-lib" "/var/lib/d7y" "d7y-run" "/run/d7y" }}
+  {{- $isNeeded := list $values.config $values.extraEnv | toJson | regexMatch (print $path `[/"]`) }}
+  {{- range $mounts }}{{ if eq (clean .mountPath) $path }}{{ $isNeeded = false }}{{ end }}{{ end }}
+  {{- if $isNeeded }}
+    {{- $mounts = append $mounts (dict "name" $name "mountPath" $path) }}
+    {{- $volumes = append $volumes (dict "name" $name "emptyDir" dict) }}
+  {{- end }}
+{{- end -}}
 metadata:
   labels:
     {{- include "d7y.podLabels" (list .name $values .root) | nindent 4 }}
