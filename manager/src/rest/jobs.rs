@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::Path;
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
-use d7y_manager_core::Pod;
+use d7y_manager_core::{Pod, Scope};
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, RegistryLogin, Timestamp};
 use d7y_types::FileRef;
@@ -187,6 +187,13 @@ impl JobRequest {
         };
         let (args, bio) =
             (args.checked().map_err(ApiError::bad)?, bio(self.bio.clone().unwrap_or_default())?);
+        // The share would be that of one seed, so a gate could pass while no node has the image.
+        let is_one_seed = args.ips.is_empty() && args.scope() == Some(Scope::SingleSeed);
+        if args.min_share.is_some() && is_one_seed && self.request.is_none() {
+            return Err(ApiError::bad(
+                "a minimum share needs more than a single seed; use the scope all-peers",
+            ));
+        }
         let request = self.request.clone().map(RequestPart::checked).transpose().map_err(ApiError::bad)?;
         Ok(Wish {
             login: asked.login.check()?,

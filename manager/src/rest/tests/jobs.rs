@@ -218,10 +218,11 @@ async fn a_cluster_whose_scheduler_is_down_is_not_left_out() {
 }
 
 #[tokio::test]
-async fn a_push_has_no_keep_time() {
+async fn a_share_of_one_seed_is_refused_and_a_push_has_no_keep_time() {
     let (api, root) = site(1).await;
-    let job = json!({ "type": "preheat", "args": { "url": "app", "min_share": 90 } });
-    assert_eq!(api.expect(200, "POST jobs", &root, job).await["keep_seconds"], 3600);
+    let job = |scope| json!({ "type": "preheat", "args": { "url": "app", "scope": scope, "min_share": 90 } });
+    assert!(says(&api.expect(400, "POST jobs", &root, job("single-seed")).await, "scope all-peers"));
+    assert_eq!(api.expect(200, "POST jobs", &root, job("")).await["keep_seconds"], 3600);
     api.expect(200, "POST /oapi/v1/pushes", &root, distribution("push", "1", DIGEST)).await;
     assert_eq!(api.get("jobs/2", &root).await["keep_seconds"], 0);
 }
