@@ -67,8 +67,11 @@ impl Unfinished {
 
     /// Drops what was begun of a file when it is not to be gone on with.
     pub fn keep_if(&self, task: TaskId, is_good: impl Fn(&Staging) -> bool) {
-        let gone = self.0.lock().extract_if(|id, staging| *id == task && !is_good(staging)).next();
-        gone.iter().for_each(|(_, staging)| staging.discard());
+        let mut files = self.0.lock();
+        let is_bad = files.get(&task).is_some_and(|staging| !is_good(staging));
+        let gone = is_bad.then(|| files.remove(&task)).flatten();
+        drop(files);
+        gone.iter().for_each(|staging| staging.discard());
     }
 
     pub fn get(&self, task: TaskId) -> Option<Arc<Staging>> {

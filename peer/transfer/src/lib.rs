@@ -49,7 +49,7 @@
 //! | 21 Missing | server | empty: chunk `number` is not here |
 //! | 22 Holding | server | a part of the bits of all chunks that are here; `number` is its first byte; an empty part is the last |
 //! | 23 Have | server | chunks that came since, as runs: first number and count, u32 each; no count is 0, and together they are at most 1024 |
-//! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it. With `number` 2, only to a client that named its `zone`: the server is in another zone |
+//! | 24 Working | server | empty: the read of the origin goes on. A `number` from 1 to 6 adds a fact, which `codec.rs` defines; 2 goes only to a client that named its `zone` |
 //! | 25 Following | server | JSON array of peer ids, at most 16 KiB: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
 //! | 26 Signature | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
 //! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame. Only to a client that named its `relay` |

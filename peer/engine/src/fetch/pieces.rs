@@ -96,10 +96,11 @@ impl FetchLoop {
         // One of another length is refused in its turn, and takes no memory until then.
         let frame = if frame.len() == chunk.frame_bytes as usize { frame } else { Bytes::new() };
         let source = if from.parent.seed { Source::seed } else { Source::node };
-        let (task, context) = (entry.task.clone(), self.context.clone());
+        // The job must not hold the context, which owns its queue.
+        let (task, store) = (entry.task.clone(), self.context.store.clone());
+        let (metrics, fetcher) = (self.context.parts.metrics.clone(), self.context.fetcher.clone());
         let is_far = self.core.is_far(pack.layer, link);
         self.context.reads.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
-            let (store, metrics) = (&context.store, &context.parts.metrics);
             let outcome =
                 pipeline::keep(&chunk, &frame, |data| store.keep_from_peer(&task, number, &frame, data));
             drop((frame, reservation));
@@ -110,7 +111,7 @@ impl FetchLoop {
                     metrics.cross_zone_bytes.inc_by(if is_far { wire_bytes } else { 0 });
                 }
             }
-            context.fetcher.settled(Some(link), task, number, outcome);
+            fetcher.settled(Some(link), task, number, outcome);
         });
     }
 }

@@ -5,16 +5,15 @@ use std::sync::Arc;
 use d7y_image::{Chunk, Spans};
 use d7y_origin::BlobPart;
 use d7y_peer_core::{SpanRead, TaskEvent};
-use d7y_store::StoredTask;
+use d7y_store::{Store, StoredTask};
 use d7y_types::{FailureCode, Lane, OpenFailure, TaskId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-use super::context::FetchContext;
-use super::handle::{Command, SpanCommand};
+use super::handle::{Command, Fetcher, SpanCommand};
 use super::{Entry, FetchLoop};
 use crate::failure::chain;
-use crate::metrics::Source;
+use crate::metrics::{Metrics, Source};
 use crate::pipeline::{self, Settled, Workers};
 
 /// The loop's knowledge of a seekable layer.
@@ -86,7 +85,8 @@ impl FetchLoop {
         let (offset, bytes) = (read.span.range.offset, read.span.range.length);
         tracing::debug!(layer = %read.task, lane = ?read.lane, offset, bytes, "reading a range of a layer from the origin");
         let (task, chunks, context) = (entry.task.clone(), entry.chunks.clone(), self.context.clone());
-        let reply = Reply { task, chunks, table, context: context.clone() };
+        let (store, metrics) = (context.store.clone(), context.parts.metrics.clone());
+        let reply = Reply { task, chunks, table, store, metrics, fetcher: context.fetcher.clone() };
         self.span_reads.spawn(async move {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
             match context.reads.read_anywhere(reply.task.reference(), blob, read.span.range).await {
@@ -108,7 +108,9 @@ struct Reply {
     task: Arc<StoredTask>,
     chunks: Arc<[Chunk]>,
     table: Arc<Spans>,
-    context: Arc<FetchContext>,
+    store: Arc<Store>,
+    metrics: Arc<Metrics>,
+    fetcher: Fetcher,
 }
 
 /// A range whose chunks are with the workers. The worker that finishes last ends the read.
@@ -164,16 +166,16 @@ impl Reply {
 
     fn end(self, failed: Vec<u32>, read: SpanRead, outcome: Result<(), OpenFailure>) {
         let ended = Command::Spans(self.task, SpanCommand::Ended { read, failed, outcome });
-        let _ = self.context.fetcher.commands().blocking_send(ended);
+        let _ = self.fetcher.commands().blocking_send(ended);
     }
 
     /// False for bytes that are not the chunk's.
     fn settle_chunk(&self, number: u32, frame: &[u8]) -> bool {
-        let (layer, FetchContext { parts, store, fetcher, .. }) = (&self.task, &*self.context);
+        let Self { task: layer, store, metrics, fetcher, .. } = self;
         let keep = |data: &[u8]| store.keep(layer, number, frame, data);
         let outcome = pipeline::keep(&self.chunks[number as usize], frame, keep);
         if matches!(outcome, Settled::Rejected) {
-            parts.metrics.rejected(Source::origin);
+            metrics.rejected(Source::origin);
             return false;
         }
         fetcher.settled(None, layer.clone(), number, outcome);
