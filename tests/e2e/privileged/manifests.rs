@@ -31,7 +31,7 @@ fn log(node: &D7yNode) -> Result<String> {
     Ok(fs::read_to_string(node.snapshotter.daemon.log())?)
 }
 
-/// The table of docs/how-to/models.md.
+/// The cases of docs/reference/models.md#image-volumes.
 #[test]
 fn a_volume_has_the_layers_of_an_image_or_the_files_of_a_model() -> Result<()> {
     on_containerd_2(|lab, containerd| {

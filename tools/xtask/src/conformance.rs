@@ -67,7 +67,9 @@ pub fn run(names: &[String]) -> Result<ExitCode> {
     let known = GROUPS.map(|group| group.tests).concat();
     let find = |name: &str| {
         let found = GROUPS.into_iter().find(|group| group.tests.contains(&name));
-        found.with_context(|| format!("there is no judge {name:?}; there are: {}", known.join(", ")))
+        found.with_context(|| {
+            format!("there is no conformance test {name:?}; there are: {}", known.join(", "))
+        })
     };
     let names = if names.is_empty() { known.clone() } else { names.iter().map(String::as_str).collect() };
     let chosen = names.into_iter().map(|name| Ok((name, find(name)?))).collect::<Result<Vec<_>>>()?;
@@ -109,7 +111,7 @@ fn prepare() -> Result<()> {
     ensure!(run::is_root(), "cargo xtask conformance makes namespaces and mounts: run it as root");
     ensure!(
         run::in_path("go") && run::in_path("micromamba"),
-        "the conformance are installed by go and micromamba; install both"
+        "the conformance tests need go and micromamba; install both"
     );
     packages::ensure(&[packages::BUILD, packages::WEB, PACKAGES].concat())?;
     setup::lock_tools().map(|_lock| setup::conformance())?;

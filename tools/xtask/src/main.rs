@@ -93,7 +93,7 @@ cargo xtask COMMAND
   cgroup-test 6.1|6.12       run the chart and its memory limits on an emulated node with this Linux, cgroup v2 and the kubelet's systemd driver (root, micromamba)
       --programs DIR         test the programs in DIR instead of building them
   on-erofs COMMAND...        run a suite or benchmark with the EROFS driver, and with model mounts without FUSE passthrough; Kubernetes nodes, guests and rows that name a driver keep theirs (root)
-  conformance [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
+  conformance [NAME...]      others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
   nightly [PART|SUITE...]    run the long suites in parts of at most 30 minutes, the oldest first, and record each result with its commit (root)
       --list                 only show the parts, and the commit on which each has passed
       --minutes N            start only parts that are expected to end within N minutes

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # csi-sanity tests the driver of model volumes. The driver serves inline volumes only, so it has no Controller service.
-# No spec can therefore publish a volume. ../volumes.sh tests that.
+# No spec can therefore publish a volume. tests/e2e/models/volumes.sh tests that.
 . "$(dirname "$0")/../../../e2e/models/lab.sh"
 # shellcheck source=../../../e2e/models/driver.sh
 . "$HERE/driver.sh"
