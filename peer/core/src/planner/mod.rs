@@ -364,14 +364,8 @@ impl Planner {
         soon.min(preheat).min(alone).min(stall).min(crowd).clamp(WAKE.start, WAKE.end)
     }
 
-    fn ask(
-        &mut self,
-        (task, piece): (TaskNumber, u32),
-        parent: ParentId,
-        terms: Terms,
-        out: &mut Vec<Request>,
-    ) {
-        let Terms { lane, now, .. } = terms;
+    fn ask(&mut self, chosen: ChosenPiece, terms: Terms, out: &mut Vec<Request>) {
+        let (ChosenPiece { task, piece, parent }, Terms { lane, now, .. }) = (chosen, terms);
         let Some((key, state)) = self.tasks.by_id(task) else { return };
         state.replace(piece, PieceState::InFlight);
         state.streams.asked(piece);
@@ -423,7 +417,7 @@ impl Planner {
                 }
                 Choice::NoHolder => state.set_aside(piece, lane),
                 Choice::Parent(parent) => match state.waits_for_relays(piece, lane, now) {
-                    None => self.ask((id, piece), parent, terms, out),
+                    None => self.ask(ChosenPiece { task: id, piece, parent }, terms, out),
                     Some(until) => {
                         self.crowd_until = Some(self.crowd_until.map_or(until, |other| other.min(until)));
                         blocked.push((id, piece));
@@ -460,6 +454,14 @@ impl Planner {
             parent.forget(flight.lane, state.weight(piece));
         }
     }
+}
+
+/// A piece and the parent from which it is requested.
+#[derive(Clone, Copy)]
+struct ChosenPiece {
+    task: TaskNumber,
+    piece: u32,
+    parent: ParentId,
 }
 
 mod choice;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Lane, Moment, Role, TaskId};
 
-use super::{Choice, InFlight, ParentId, Planner, Request, choose};
+use super::{Choice, ChosenPiece, InFlight, ParentId, Planner, Request, choose};
 use crate::pieces::parent::Parent;
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::streams::{Seat, Streams};
@@ -84,7 +84,7 @@ impl Planner {
                 && let Some(task) = turns.pop_front()
             {
                 let Some(piece) = self.next_bulk(task, id, lane, now) else { continue };
-                self.ask((task, piece), id, terms, out);
+                self.ask(ChosenPiece { task, piece, parent: id }, terms, out);
                 turns.insert(if takes_turns { turns.len() } else { 0 }, task);
             }
         }

@@ -14,7 +14,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("peer/engine", 2),
     ("peer/origin", 5),
     ("peer/store", 6),
-    ("proto/runtime/chassis", 7),
+    ("proto/runtime/chassis", 6),
     ("proto/runtime/identity", 2),
     ("proto/image", 4),
     ("scheduler", 8),
