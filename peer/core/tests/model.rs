@@ -118,7 +118,7 @@ struct Model {
 
 impl Model {
     fn new() -> Self {
-        let limits = Limits { window_bytes: WINDOWS, window_time: Duration::ZERO, ..Limits::default() };
+        let limits = Limits { window_bytes: WINDOWS, window_time: Duration::ZERO };
         let mut model = Self {
             planner: Planner::new(limits.clone(), NameHash::of("")),
             tasks: BTreeMap::new(),

@@ -5,7 +5,7 @@ use d7y_origin::{Origin, OriginConfig};
 use super::*;
 use crate::cluster::Cluster;
 use crate::cluster::seeds::SeedBook;
-use crate::config::{EngineConfig, EngineParts, PrivateContent};
+use crate::config::{EngineConfig, EngineParts};
 use crate::origin::OriginReads;
 use crate::pipeline::Settled;
 use crate::testing::TestStore;
@@ -29,7 +29,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
             origin_fallback_after: Duration::from_secs(10),
             zstd_level: 1,
             layer_connections: None,
-            private_content: PrivateContent::Proven,
+            asks_for_tickets: true,
             proof_lifetime: Duration::from_secs(60),
         },
         trust: Arc::new(Trust::set_up(&trust, identity.clone(), keys.path()).unwrap()),
