@@ -35,7 +35,8 @@ push_image() {
 start_hub() {
     local weights=www/signed/weights bytes digest file entries=''
     mkdir -p www/{signed,small/1_Pooling} share/python
-    cp -a "$TOOLS"/python/lib/python3*/site-packages/{numpy,safetensors}* share/python/
+    # The hosts have Debian's Python and NumPy. safetensors uses Python's stable ABI.
+    cp -a "$TOOLS"/python/lib/python3*/site-packages/safetensors* share/python/
     "$TOOLS/python/bin/python" - "$weights" <<'END'
 import sys, numpy, safetensors.numpy
 safetensors.numpy.save_file({str(name): numpy.random.default_rng().random(1 << 15, "float32") for name in range(104)}, sys.argv[1])

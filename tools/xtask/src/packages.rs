@@ -58,7 +58,7 @@ pub const LINTERS: &[&str] = &["shellcheck"];
 pub const FOR_SLAPD: &[&str] = &["ldap-utils", "libltdl7", "libwrap0"];
 
 /// Clients that the tests run only as root.
-pub const AS_ROOT: &[&str] = &["git-lfs", "jq", "podman", "rpm", "xz-utils"];
+pub const AS_ROOT: &[&str] = &["git-lfs", "jq", "podman", "python3-numpy", "rpm", "xz-utils"];
 
 /// Needed by tests/kubernetes/cluster.sh, besides [`RIG`].
 pub const KUBERNETES: &[&str] = &["curl", "e2fsprogs", "iptables", "jq", "openssl", "python3", "systemd"];

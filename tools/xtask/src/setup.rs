@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::go_tool::{GO_MODULES, GoTool, Linked, Priority};
 use crate::{cache, console, packages, run};
 
-const NERDCTL: &str = "2.4.5";
+/// nerdctl 2.4 tags and saves images through the transfer service, which Debian 12's containerd 1.6 lacks.
+const NERDCTL: &str = "2.1.2";
 /// As a build without linker flags says it.
 const CONTAINERD: &str = "2.4.4+unknown";
 /// What containerd 2.x needs for user namespaces (1.2); Debian 12 has 1.1.
