@@ -46,10 +46,10 @@ if [ -n "${OLD_BIN:-}" ]; then
     step "An upgrade restarts the daemons, and a container keeps reading"
     make_image kept
     host /share/nerdctl --snapshotter d7y run -d --name kept --net none --cgroup-manager cgroupfs registry.test/kept:1 sleep inf &>log/kept
-    host bash -c 'echo "zone: edited" >>/etc/d7y/peer.yaml'
+    host bash -c 'echo "topology: {zone: edited}" >>/etc/d7y/peer.yaml'
     install_package "$BIN"
     has 'This host is ready' cat log/install
-    has '^zone: edited' host cat /etc/d7y/peer.yaml
+    has 'zone: edited' host cat /etc/d7y/peer.yaml
     for daemon in d7y-{manager,scheduler,peer,snapshotter}; do
         # The link of a program that was replaced ends in "(deleted)".
         is "$(host readlink "/proc/$(host systemctl show -P MainPID "$daemon")/exe")" = "/usr/bin/$daemon"

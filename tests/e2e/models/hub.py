@@ -33,7 +33,9 @@ from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote
 
 PAGE_ENTRIES = int(os.environ.get("PAGE_ENTRIES", "4"))
+# The portable builds of Python lack these constants of Linux.
 SO_MAX_PACING_RATE = 47
+TCP_NOTSENT_LOWAT = 25
 ROLE_KEY, ROLE_SESSION = "ASIAROLE", "session-of-the-role"
 MODIFIED = "Mon, 01 Jun 2026 10:00:00 GMT"
 
@@ -238,7 +240,7 @@ if __name__ == "__main__":
     for port in (8101, 8100):
         server = Server((HOST, port), Origin)
         # What waits in the buffer of a cancelled response counts as sent, and would hide a second copy.
-        server.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 128 << 10)
+        server.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, 128 << 10)
         for rate in sys.argv[3:]:
             server.socket.setsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE, int(rate))
         threading.Thread(target=server.serve_forever).start()
