@@ -7,6 +7,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::mem::discriminant;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_proto::local::Source;
@@ -33,6 +34,8 @@ const WINDOW: Duration = Duration::from_secs(120);
 pub struct Starts {
     images: Mutex<VecDeque<Pull>>,
     starts: Mutex<VecDeque<Start>>,
+    /// Starts that may still be within their window. While it is 0, a read takes no lock.
+    open: AtomicUsize,
     /// The cold starts that are remembered no more. Taken after `starts`.
     earlier: Mutex<ColdCounts>,
 }
@@ -163,6 +166,7 @@ impl Starts {
             oldest.count_in(&mut self.earlier.lock());
         }
         starts.push_back(start);
+        self.open.store(starts.len(), Ordering::Release);
     }
 
     /// Notes the form that a container in a virtual machine was given. It is decided after the start has been noted.
@@ -174,11 +178,20 @@ impl Starts {
 
     /// Notes a read that had to wait, with every container that may have asked for it.
     pub fn waited(&self, wait: &Wait) {
-        let now = Instant::now();
-        for start in self.starts.lock().iter_mut() {
-            if now - start.began < WINDOW && start.layers.contains(&wait.layer) {
+        if self.open.load(Ordering::Acquire) == 0 {
+            return;
+        }
+        let mut starts = self.starts.lock();
+        let open = starts.iter_mut().filter(|start| start.began.elapsed() < WINDOW);
+        let mut any = false;
+        for start in open {
+            any = true;
+            if start.layers.contains(&wait.layer) {
                 start.reads.note(wait);
             }
+        }
+        if !any {
+            self.open.store(0, Ordering::Release);
         }
     }
 
