@@ -16,7 +16,7 @@ pub fn main(version: &'static str) -> ExitCode {
     }
     let protection = protect_from_reclaim();
     DAEMON.with_version(version).main(crate::config::Config::preflight, |config, tasks| {
-        // In the log, and not where somebody only asks for the version.
+        // Logged here, so that `--version` prints no warning.
         for (what, outcome) in &protection {
             if let Err(error) = outcome {
                 tracing::warn!(%error, "failed to set {what}; reads may stall when memory is low");

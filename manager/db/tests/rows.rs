@@ -309,7 +309,7 @@ async fn a_lease_is_held_by_one_and_taken_over_when_it_runs_out() {
     assert!(ids(db, "one", 20).await.is_empty());
     assert!(ids(db, "one", 28).await.is_empty());
     other.free_leases().await.unwrap();
-    assert_eq!(ids(db, "one", 28).await, [job], "freed by whoever has the database to itself");
+    assert_eq!(ids(db, "one", 28).await, [job], "freed by the database's only user");
     assert_eq!(ids(&other, "two", 30).await, [0; 0]);
     assert_eq!(ids(&other, "two", 40).await, [job], "taken over again");
     other.end_job(job, JobState::Success, "", (T, T)).await.unwrap();

@@ -50,7 +50,7 @@ fn a_layer_that_rests_is_as_it_was_when_it_is_wanted() {
     let task = commit(&store, &fixture, 1);
     let held = task.chunks().unwrap();
     store.rest(Duration::ZERO);
-    assert!(Arc::ptr_eq(&held, &task.chunks().unwrap()), "somebody works with it");
+    assert!(Arc::ptr_eq(&held, &task.chunks().unwrap()), "a table in use is kept");
     drop(held);
     store.rest(Duration::from_secs(60));
     store.rest(Duration::ZERO);

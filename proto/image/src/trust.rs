@@ -98,7 +98,7 @@ pub fn signer_of(signed: &[u8]) -> Option<String> {
     split(signed).ok().map(|(_, signature)| hex::encode(&signature[..KEY_BYTES]))
 }
 
-/// Whether the key in the signature has signed the statement, whoever has that key.
+/// Whether the key in the signature has signed the statement. It does not check that the key is trusted.
 pub fn is_signed(statement: &[u8], signature: &Signature) -> bool {
     let (key, ed25519) = signature.split_at(KEY_BYTES);
     UnparsedPublicKey::new(&ED25519, key).verify(statement, ed25519).is_ok()

@@ -93,7 +93,7 @@ pub struct WaitView {
     pub source: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub parent: String,
-    /// As in the logs of whoever took part in the read.
+    /// The read's ID in the logs of the daemons that served it.
     pub request_id: String,
     pub failed: bool,
 }

@@ -150,7 +150,7 @@ impl Searching<'_> {
                 let Some(plan) = self.agenda.plan(id, inquiry) else { return };
                 let opening = &mut self.search.opening;
                 let step = opening.next(&plan, now);
-                // The scheduler believes only complaints of those whom it has named, which it may not have by the first one.
+                // The scheduler accepts complaints only about peers that it has named, so the first one may have come too early.
                 let again = plan.ask.iter().filter(|_| matches!(step, Step::Pause(_)));
                 self.agenda.actions.extend(again.filter_map(|parent| opening.complaint(id, parent)));
                 if opening.is_cut_off(&plan, now) {

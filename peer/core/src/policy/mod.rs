@@ -117,7 +117,7 @@ impl Default for Limits {
 pub const QUIET: Duration = Duration::from_secs(2);
 /// A preheat waits while something more urgent is under way, but not longer than this for its next window.
 pub const PREHEAT_TIMEOUT: Duration = Duration::from_millis(250);
-/// A piece asked for this long ago is asked of somebody else.
+/// A piece that has not arrived after this time is requested from another parent.
 pub const OVERDUE: Duration = Duration::from_secs(5);
 /// A parent that was late this long ago, has not said a word since, and is late again, hangs.
 pub(crate) const HANGS_IF_LATE: Duration = Duration::from_secs(5);

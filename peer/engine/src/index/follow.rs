@@ -329,7 +329,7 @@ impl Upstream {
         let done = tokio::task::spawn_blocking(commit).await;
         let committed = done.unwrap_or_else(|panic| Err(Refusal::Broken(internal(panic))));
         match &committed {
-            // Files are believed whoever has signed them.
+            // A file's index is accepted from any signer, so it does not show that the seed is trusted.
             Ok(_) if parent.seed && !content.is_verbatim() => self.reads.trust.believes_seed(&parent.address),
             Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
                 self.reads.trust.doubts_seed(&parent.address, &signed);
